@@ -66,6 +66,16 @@ impl Queue {
         })
     }
 
+    fn retry_now(&self) -> PyResult<Call> {
+        let name = self.name.clone();
+        self.client.write(async move |client| Ok(client.opened_queue(name).retry_now().await?))
+    }
+
+    fn cancel_failed(&self) -> PyResult<Call> {
+        let name = self.name.clone();
+        self.client.write(async move |client| Ok(client.opened_queue(name).cancel_failed().await?))
+    }
+
     fn failed(&self) -> PyResult<FailedTasks> {
         let (runtime, client) = self.client.bind()?;
         Ok(FailedTasks { runtime, tasks: Arc::new(client.opened_queue(&self.name).failed().into()) })

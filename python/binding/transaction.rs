@@ -99,7 +99,9 @@ impl Transaction {
     }
 
     /// Refuses further operations, and returns the wait for the transaction with all its writes.
-    fn end(&self) -> Result<impl Future<Output = Result<sinew_client::Transaction, Failure>> + use<>, Failure> {
+    pub(crate) fn end(
+        &self,
+    ) -> Result<impl Future<Output = Result<sinew_client::Transaction, Failure>> + use<>, Failure> {
         let writes = lock(&self.shared.writes).take().ok_or_else(ended)?;
         let shared = Arc::clone(&self.shared);
         Ok(async move {
@@ -166,10 +168,6 @@ impl Transaction {
     fn changes(&self) -> PyResult<Call> {
         let ending = self.end()?;
         self.runtime.read(async move { Ok(Bytes::from(ending.await?.into_request().await?.encode_to_vec())) })
-    }
-
-    fn is_open(&self) -> bool {
-        lock(&self.shared.writes).is_some() && !self.runtime.is_inherited()
     }
 
     fn is_interrupted(&self) -> bool {

@@ -40,6 +40,10 @@ def handle(db: sinew.Client, queue: sinew.Queue, task: sinew.Task[Any]) -> int:
                 db.put(key, f"{os.getpid()} {sleeper.pid}")
                 # Like a long computation in an extension module, this keeps the interpreter's lock.
                 ctypes.PyDLL(None).system(f"touch stuck; sleep {2 * TIMEOUT_SECONDS}".encode())
+        case {"gives_back": key}:
+            db.put(key, str(os.getpid()))
+            wait_until(lambda: task.draining)
+            raise InterruptedError
         case {"started": key, "until": path}:
             db.put(key, str(os.getpid()))
             wait_until(Path(path).exists)

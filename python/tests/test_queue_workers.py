@@ -54,22 +54,51 @@ def failure(task: sinew.QueuedTask) -> sinew.TaskFailed:
     return raised.value
 
 
-def test_conflict_uses_an_attempt_and_is_logged(
-    db: Client, pool: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture
-) -> None:
-    def handle(task: Task) -> None:
-        task.tx["conflicts/copy"] = task.tx.get("conflicts/hot") or b""
-        db.put("conflicts/hot", "changed")
+@pytest.mark.parametrize("tries", [1, 2])
+def test_conflict_uses_up_only_a_single_attempt(db: Client, pool: ThreadPoolExecutor, tries: int) -> None:
+    attempts = []
 
-    queue = db.queue("conflicts", tries=1)
+    def handle(task: Task) -> None:
+        attempts.append(task.attempt)
+        task.tx["conflicts/copy"] = task.tx.get("conflicts/hot") or b""
+        if len(attempts) <= 3:
+            db.put("conflicts/hot", "changed")
+
+    queue = db.queue(f"conflicts-{tries}", tries=tries)
     stop = threading.Event()
     worker = pool.submit(queue.work, handle, stop=stop)
     try:
-        assert "modified concurrently" in failure(queue.add(db, "", id="first")).error
-        wait_until(lambda: "task conflicts/first was refused in attempt 1" in caplog.text)
+        task = queue.add(db, "")
+        if tries == 1:
+            assert "modified concurrently" in failure(task).error
+        else:
+            task.result(TIMEOUT_SECONDS)
     finally:
         stop.set()
     worker.result(TIMEOUT_SECONDS)
+    assert attempts == ([1] if tries == 1 else [1] * 4)
+
+
+def test_handler_that_returns_a_coroutine_ends_the_worker_and_fails_no_task(db: Client) -> None:
+    async def send(_: Task) -> None:
+        raise AssertionError("it is not awaited")
+
+    queue = db.queue("wrapped", tries=1)
+    tasks = [queue.add(db, "") for _ in range(3)]
+    with pytest.raises(TypeError, match="coroutine"):
+        queue.work(lambda task: send(task), parallel=2)  # noqa: PLW0108
+    assert [task.status().state for task in tasks] == ["ready"] * 3
+
+
+@pytest.mark.parametrize("processes", [0, 1])
+def test_draining_task_gives_itself_back(db: Client, server: Cluster, tmp_path: Path, processes: int) -> None:
+    name = f"given-back-{processes}"
+    task = db.queue(name, codec=sinew.JSON, tries=2).add(db, {"gives_back": name})
+    with service(server, tmp_path, name, processes) as worker:
+        started_processes(db, name)
+        worker.terminate()
+        assert worker.wait(TIMEOUT_SECONDS) == 0
+    assert (task.status().state, task.status().failures) == ("ready", 0)
 
 
 def test_bad_payloads_results_and_exceptions_fail_alone(db: Client, pool: ThreadPoolExecutor) -> None:

@@ -76,17 +76,25 @@ def test_lost_response_adds_one_task(db: Client, relayed: Client, relay: Relay, 
     assert queue.backlog().ready == 1
 
 
-def test_first_addition_of_an_id_wins_also_from_a_handler(db: Client) -> None:
+def test_repeated_addition_is_harmless_only_with_the_same_payload(db: Client) -> None:
     def handle(task: Task[Any]) -> object:
         queue.add(task.tx, {"é": [1.5, None]}, id="next/é")
-        queue.add(task.tx, "ignored", id="next/é")
+        queue.add(task.tx, {"é": [1.5, None]}, id="next/é")
+        if task.payload == "recurring":
+            queue.add(task.tx, "the next time", id="own")
         return task.payload
 
-    queue = db.queue("chained", codec=sinew.JSON)
+    queue = db.queue("chained", codec=sinew.JSON, tries=1)
     queue.add(db, None, id="first")
     with working(queue, handle):
-        assert queue.add(db, "ignored", id="first").result() is None
+        assert queue.add(db, None, id="first").result() is None
         assert queue.task("next/é").result() == {"é": [1.5, None]}
+        with pytest.raises(sinew.TaskFailed, match="another payload"):
+            queue.add(db, "recurring", id="own").result()
+    with pytest.raises(sinew.TaskExists):
+        db.transact(lambda tx: (tx.put("chained/sent", ""), queue.add(tx, "corrected", id="first")))
+    assert db.get("chained/sent") is None
+    assert (queue.retry_now(), queue.cancel_failed()) == (0, 1)
     assert queue.backlog() == (0, 0, 0, 0, 0)
 
 

@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 56] = [
+const LAXER: [(&str, &str); 57] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -172,6 +172,7 @@ const LAXER: [(&str, &str); 56] = [
     ("sinew.v1.Queues/GetTask", "uuuuuu"),
     ("sinew.v1.Queues/CancelTask", "uuuuuu"),
     ("sinew.v1.Queues/RetryTask", "uuuuuu"),
+    ("sinew.v1.Queues/ChangeTasks", "uuuuuu"),
     ("sinew.v1.Queues/ListFailed", "uuuuuu"),
 ];
 
@@ -234,7 +235,7 @@ fn leader() -> Option<election::LeaderKey> {
 }
 
 fn worker() -> sinew::WorkRequest {
-    let hello = sinew::Hello { job: "none".to_owned(), held: Vec::new() };
+    let hello = sinew::Hello { job: "none".to_owned(), held: Vec::new(), ..Default::default() };
     sinew::WorkRequest { is: Some(sinew::work_request::Is::Hello(hello)) }
 }
 
@@ -319,6 +320,11 @@ fn of_queues() -> Vec<Row> {
         row("sinew.v1.Queues/GetTask", sinew::GetTaskRequest { queue: queue(), ..Default::default() }, ROOT),
         row("sinew.v1.Queues/CancelTask", sinew::CancelTaskRequest { queue: queue(), ..Default::default() }, ROOT),
         row("sinew.v1.Queues/RetryTask", sinew::RetryTaskRequest { queue: queue(), ..Default::default() }, ROOT),
+        row(
+            "sinew.v1.Queues/ChangeTasks",
+            sinew::ChangeTasksRequest { queue: queue(), action: 1, ..Default::default() },
+            ROOT,
+        ),
         row("sinew.v1.Queues/ListFailed", sinew::ListFailedRequest { queue: queue(), ..Default::default() }, ROOT),
     ]
 }

@@ -327,7 +327,9 @@ fn a_worker_that_adopts_orphans_reaps_them() {
         assert!(Path::new(&format!("/proc/{}", orphan.as_raw_nonzero())).exists());
         kill_process(orphan, Signal::KILL).expect("it runs");
         wait_for_exit(orphan, false).await;
-        assert!(worker.stop(Signal::TERM).await.success());
+        worker.signal(Signal::TERM);
+        worker.prints("finishing the running tasks").await;
+        assert!(worker.stop(Signal::INT).await.success());
     });
 }
 

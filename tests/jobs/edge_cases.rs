@@ -66,7 +66,7 @@ fn enable_users(cluster: &Cluster) {
 
 /// Opens a stream for the job `a`, says one thing, and leaves with the first answer.
 async fn visit(cluster: &Cluster, held: Option<pb::Run>, say: Say) -> Received {
-    let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: held.into_iter().collect() });
+    let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: held.into_iter().collect(), ..Default::default() });
     let says = tokio_stream::iter([hello, say].map(|is| pb::WorkRequest { is: Some(is) }));
     let received = JobsClient::new(cluster.client(0).channel()).work(says.chain(tokio_stream::pending())).await;
     received
@@ -89,7 +89,10 @@ fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
             let Received::Task(pb::Task { run, .. }) = received else { panic!("{received:?}") };
             for _ in 0..times {
                 let report = Say::Done(pb::Done { run, result: vec![0; bytes].into(), ..Default::default() });
-                assert_eq!(visit(&cluster, run, report).await, Received::Outcome(pb::Outcome { run, counts }));
+                assert_eq!(
+                    visit(&cluster, run, report).await,
+                    Received::Outcome(pb::Outcome { run, counts, conflict: false })
+                );
             }
         }
     });
@@ -107,7 +110,7 @@ fn a_report_is_not_refused_while_another_stream_can_commit_it() {
             tokio::time::sleep(std::time::Duration::from_millis(300)).await;
             visit(&cluster, run, report()).await
         };
-        let counted = Received::Outcome(pb::Outcome { run, counts: true });
+        let counted = Received::Outcome(pb::Outcome { run, counts: true, conflict: false });
         assert_eq!(tokio::join!(visit(&cluster, None, report()), later), (counted.clone(), counted));
     });
 }
@@ -117,7 +120,7 @@ fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
     run(async {
         let cluster = Cluster::start(1).await;
         done(&cluster, &["submit", "a", "-f", path(&file("1"))]);
-        let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: Vec::new() });
+        let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: Vec::new(), ..Default::default() });
         let report = Say::Done(pb::Done { result: vec![0; 3_000_000].into(), ..Default::default() });
         let requests = tokio_stream::iter([hello, report].map(|is| pb::WorkRequest { is: Some(is) }));
         let responses = JobsClient::new(cluster.client(0).channel()).work(requests).await;
@@ -127,12 +130,12 @@ fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
 }
 
 #[test]
-fn a_run_that_a_signal_ends_counts_as_an_attempt() {
+fn a_run_that_a_signal_ends_uses_up_the_only_attempt() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         for (name, mode) in ["a", "b"].into_iter().zip(MODES) {
             done(&cluster, &["submit", name, "--tries=1", "-f", path(&file("1"))]);
-            done(&cluster, &["work", name, mode, "--", "sh", "-c", "kill -TERM $PPID; sleep 60"]);
+            done(&cluster, &["work", name, mode, "--", "sh", "-c", "kill -INT $PPID; sleep 60"]);
             assert!(done(&cluster, &["work", name, "--", "cat"]).contains("0 tasks committed"));
             check_refused(&cluster, &format!("status {name}"), "its worker was stopped; it may have run");
         }

@@ -109,7 +109,7 @@ async fn check_accumulation(kept: &Job, ended: usize, schedules: usize) -> Clust
 /// The call returns once the schedule `s` has a job that needs workers.
 async fn check_stream_opens(client: &Client) {
     use api::sinew::v1::{Hello, WorkRequest, work_request};
-    let hello = work_request::Is::Hello(Hello { job: "s".to_owned(), held: Vec::new() });
+    let hello = work_request::Is::Hello(Hello { job: "s".to_owned(), held: Vec::new(), ..Default::default() });
     let requests = tokio_stream::iter([WorkRequest { is: Some(hello) }]);
     JobsClient::new(client.channel()).work(requests).await.expect("a stream");
 }

@@ -257,7 +257,7 @@ mod slow {
             done(&cluster, &["verify", "mixed"]);
             done(&cluster, &["remove", "mixed"]);
             let left = cluster.client(0).range(prefix_request("sinew-jobs/")).await.expect("a read").kvs;
-            assert!(left.is_empty(), "{left:?}");
+            assert_eq!(left.into_iter().map(|kv| kv.key).collect::<Vec<_>>(), ["sinew-jobs/removed/mixed"]);
         });
     }
 }

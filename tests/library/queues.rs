@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::support::cluster::Cluster;
 use crate::support::library::{Loss, connect, kind, lossy_relay};
+use crate::support::metrics::metrics;
 use crate::support::partitions::SIXTEEN;
 use crate::support::scenario::{eventually, run};
 
@@ -99,10 +100,11 @@ async fn every_kind_of_commit_adds_once(db: &Client, endpoint: &str) -> Result<(
     }
     let twice = db.transact(async |tx| {
         queue.add_in(tx, Addition::new("first").id("same"));
-        Ok::<_, Error>(queue.add_in(tx, Addition::new("second").id("same")))
+        Ok::<_, Error>(queue.add_in(tx, Addition::new("first").id("same")))
     });
     twice.await?;
-    assert_eq!(queue.add(Addition::new("third").id("same")).await?.status().await?.payload, "first");
+    assert_eq!(queue.add(Addition::new("first").id("same")).await?.status().await?.payload, "first");
+    assert_eq!(kind(queue.add(Addition::new("second").id("same")).await), Some(ErrorKind::TaskExists));
     assert_eq!(queue.backlog().await?.ready, 6);
     Ok(())
 }
@@ -246,5 +248,87 @@ fn workers_report_failures_and_drain() {
         );
         failures.expect("failures");
         drain.expect("a drain");
+    });
+}
+
+/// Runs a worker until all these tasks are committed.
+async fn work_off<F>(
+    queue: &Queue,
+    tasks: &[QueuedTask],
+    parallel: u32,
+    handler: impl Fn(Task) -> F + Send + Sync + 'static,
+) -> sinew_client::Tally
+where
+    F: Future<Output = Result<Finished, BoxError>> + Send + 'static,
+{
+    let finished = async {
+        for task in tasks.iter().rev() {
+            task.result().await.expect("a result");
+        }
+    };
+    queue.work_until(finished, parallel, handler).await.expect("a worker")
+}
+
+#[test]
+fn the_transaction_of_a_task_has_the_limits_and_conflicts_of_any_other() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let db = connect(&cluster.endpoints()).await;
+        let contended = open(&db, "contended", QueueSettings::default().tries(2)).await;
+        let tasks = add_many(&db, &contended, 60).await.expect("the additions");
+        let tally = work_off(&contended, &tasks, 16, async |mut task: Task| {
+            let stock = task.tx.get("stock").await?.unwrap_or_default();
+            task.tx.put("stock", [&stock[..], b"-"].concat());
+            Ok(task.done(""))
+        })
+        .await;
+        assert!(tally.conflicts > 0 && tally.failed == 0, "{tally}");
+        assert_eq!(db.get("stock").await.expect("a read").map(|stock| stock.len()), Some(60));
+
+        let once = open(&db, "once", QueueSettings::default().tries(1)).await;
+        let large = once.add(Addition::new("large")).await.expect("an addition");
+        let reading = once.add(Addition::new("reading")).await.expect("an addition");
+        let other = db.clone();
+        work_off(&once, &[large, reading], 1, move |mut task: Task| {
+            let other = other.clone();
+            async move {
+                let keys: Vec<_> = (0..1000).map(|number| format!("large/{number}")).collect();
+                task.tx.get_many(&keys).await?;
+                if task.payload == "large" {
+                    for key in keys {
+                        task.tx.put(key, "");
+                    }
+                } else {
+                    crate::support::library::write(&other, "large/0", "changed").await?;
+                }
+                Ok(task.done(""))
+            }
+        })
+        .await;
+        assert_eq!(db.list("large/").await.expect("a list").len(), 1000);
+    });
+}
+
+#[test]
+fn tasks_run_in_batches() {
+    const TASKS: usize = 1600;
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let db = connect(&cluster.endpoints()).await;
+        let queue = open(&db, "many", QueueSettings::default()).await;
+        let tasks = add_many(&db, &queue, TASKS).await.expect("the additions");
+        let before = metrics(&cluster, 0).await;
+        let log_index = async || cluster.client(0).status().await.expect("a status").raft_index;
+        let entries = log_index().await;
+        work_off(&queue, &tasks, 64, async |task: Task| Ok(task.done(""))).await;
+        let entries = log_index().await - entries;
+        assert!(entries as usize <= TASKS / 10, "{entries} log entries");
+        let after = metrics(&cluster, 0).await;
+        let sum = |name: &str, label: &str| {
+            after.values(name, label).iter().sum::<f64>() - before.values(name, label).iter().sum::<f64>()
+        };
+        let messages =
+            sum("grpc_server_msg_received_total", "\"Work\"") + sum("grpc_server_msg_sent_total", "\"Work\"");
+        assert!((1.0..TASKS as f64 / 4.0).contains(&messages), "{messages} messages");
     });
 }

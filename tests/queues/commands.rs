@@ -3,18 +3,13 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::commands::done_at;
 use crate::support::environment::client_binary;
 use crate::support::files::{file, path};
-use crate::support::jobs::{done, job, start};
+use crate::support::jobs::{MODES, done, job, start};
+use crate::support::queues::queue;
 use crate::support::scenario::run;
-
-/// `sinew queue` with these arguments, which are separated by spaces.
-fn queue(cluster: &Cluster, arguments: &str) -> Cli {
-    Cli::new(["queue"]).args(arguments.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(","))
-}
 
 /// Checks the fields of the JSON output that `expected` has.
 #[track_caller]
@@ -36,6 +31,9 @@ fn queues_and_their_tasks_are_managed() {
         failures_are_shown_and_retried(&cluster).await;
         payloads_come_from_pipes_and_files(&cluster);
         an_id_is_not_code(&cluster);
+        schedules_share_their_names(&cluster);
+        an_id_has_one_payload(&cluster);
+        a_used_name_gives_other_idempotency_keys(&cluster);
     });
 }
 
@@ -77,7 +75,7 @@ fn tasks_are_added_and_changed(cluster: &Cluster) {
     let id = queue(cluster, "add mail").input("two\nlines").succeeds();
     check(cluster, &format!("status mail {}", id.trim()), json!({"state": "ready", "payload": "two\nlines"}));
     check(cluster, "add mail first --id later --delay 1h", json!({"added": true}));
-    check(cluster, "add mail second --id later", json!({"added": false}));
+    check(cluster, "add mail first --id later", json!({"added": false}));
     assert_eq!(queue(cluster, "status mail later").succeeds(), "later: delayed, 0 failed attempts\nPayload  first\n");
     check(cluster, "list", json!({"queue": "mail", "state": "open", "ready": 1, "delayed": 1}));
     check(cluster, "cancel mail later", json!({"state": "cancelled"}));
@@ -186,4 +184,35 @@ fn a_worker_starts_first_drains_on_sigterm_and_aborts_on_sigint() {
         worker.signal(Signal::INT);
         worker.finishes("0 tasks committed, 1 run failed").await;
     });
+}
+
+fn schedules_share_their_names(cluster: &Cluster) {
+    let tasks = file("1\n");
+    let schedule = |name| job(cluster, &["schedule", name, "--cron=0 0 1 1 *", "-f", path(&tasks)]);
+    queue(cluster, "create named-queue").succeeds();
+    schedule("named-queue").fails(1, "is the name of a queue");
+    done(cluster, &["submit", "named-job", "-f", path(&tasks)]);
+    schedule("named-job").fails(1, "is the name of a job");
+    schedule("named-schedule").succeeds();
+    queue(cluster, "create named-schedule").fails(1, "is the name of a schedule");
+    job(cluster, &["submit", "named-schedule", "-f", path(&tasks)]).fails(1, "is the name of a schedule");
+}
+
+fn an_id_has_one_payload(cluster: &Cluster) {
+    queue(cluster, "create invoices").succeeds();
+    queue(cluster, "add invoices wrong --id=42").succeeds();
+    queue(cluster, "cancel invoices 42").succeeds();
+    check(cluster, "add invoices wrong --id=42", json!({"added": false}));
+    queue(cluster, "add invoices corrected --id=42").fails(1, "belongs to a task with another payload");
+}
+
+fn a_used_name_gives_other_idempotency_keys(cluster: &Cluster) {
+    let mut keys = std::collections::BTreeSet::new();
+    for mode in [MODES[0], MODES[0], MODES[1]] {
+        done(cluster, &["submit", "payouts", "-f", path(&file("1\n"))]);
+        done(cluster, &["work", "payouts", mode, "--", "printenv", "SINEW_TASK"]);
+        assert!(keys.insert(done(cluster, &["result", "payouts"])), "{keys:?}");
+        done(cluster, &["remove", "payouts"]);
+    }
+    assert_eq!(keys.first().map(|first| first.trim()), Some("payouts/00000000"));
 }

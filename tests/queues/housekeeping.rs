@@ -42,8 +42,11 @@ async fn check_expiry(client: &Client) {
     worker.fail(&failed, "error", true).await;
     drop(worker);
 
-    // Each lane has two keys, and the delayed task three.
-    wait_for_count(client, "sinew-jobs/brief:", 7).await;
+    // Each lane has two keys, the delayed task two, and the failed one three.
+    wait_for_count(client, "sinew-jobs/brief:", 9).await;
+    let failed = failed.id.strip_prefix("brief/").expect("a name");
+    assert_eq!(queue.cancel(failed).await.state, "cancelled");
+    wait_for_count(client, "sinew-jobs/brief:", 6).await;
     assert_eq!(queue.task("delayed").await.expect("a task").state, "delayed");
     assert_eq!(kept.task("old").await.expect("a task").state, "cancelled");
     queue.add("a", "again", 0).await.expect("an addition");

@@ -1,7 +1,9 @@
 //! Queues on real members.
 
+mod attempts;
 mod commands;
 mod housekeeping;
 mod service;
+mod space;
 mod survival;
 mod workers;

@@ -89,11 +89,16 @@ async fn a_task_exists_exactly_if_its_transaction_commits(client: &Client) {
     assert!(!client.txn(aborted).await.expect("a transaction").succeeded);
     assert_eq!(mail.task("a").await.expect_err("no task").code(), Code::NotFound);
 
-    let tasks = [("a", "first", 0), ("a", "second", 0), ("b", "later", HOUR_MS)];
+    let tasks = [("a", "first", 0), ("a", "first", 0), ("b", "later", HOUR_MS)];
     let mut committed = swap_request("orders/1", 0, "placed");
     committed.success.extend(tasks.map(|(id, payload, delay_ms)| addition("mail", id, payload, delay_ms)));
     assert_eq!(added(client.txn(committed).await.expect("a transaction")), [true, false, true]);
-    assert_eq!(added(mail.add("a", "third", 0).await.expect("a repetition")), [false]);
+    assert_eq!(added(mail.add("a", "first", 0).await.expect("a repetition")), [false]);
+    for ids in [["a", "new"], ["new", "new"]] {
+        let additions = ids.into_iter().zip(["second", "third"]).map(|(id, payload)| addition("mail", id, payload, 0));
+        let status = client.txn(always(additions.collect())).await.expect_err("two payloads for one ID");
+        assert_eq!((status.code(), ErrorCode::of(&status)), (Code::AlreadyExists, Some(ErrorCode::TaskExists)));
+    }
     assert_eq!(mail.task("a").await.expect("a task").payload, "first");
     let backlog = mail.backlog().await.expect("a backlog");
     assert_eq!((backlog.ready, backlog.delayed, backlog.running), (1, 1, 0));

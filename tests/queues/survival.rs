@@ -40,7 +40,7 @@ async fn fill(cluster: &Cluster) -> (Worker, pb::Task) {
 /// Each commit also repeats an addition, which must have no effect.
 async fn commit(worker: &mut Worker, task: &pb::Task) {
     let id = task.payload.escape_ascii().to_string();
-    let changes = vec![put_op(&format!("sent/{id}"), ""), addition(NAME, "committed", "again", 0)];
+    let changes = vec![put_op(&format!("sent/{id}"), ""), addition(NAME, "committed", "committed", 0)];
     assert!(worker.commit(task, &id, changes).await, "{task:?}");
 }
 
@@ -61,7 +61,7 @@ async fn check(cluster: &Cluster, lost: u64) {
     }
     let ids = [&STATES[..], &["new"]].concat();
     for id in &ids {
-        queue.add(id, "new", 0).await.expect("an addition");
+        queue.add(id, id, 0).await.expect("an addition");
     }
     let mut worker = queue.worker(Vec::new()).await;
     for _ in 0..5 + lost {

@@ -34,7 +34,7 @@ async fn check_runs(client: &Client, name: &str, lanes: u32) {
     let mut reconnected = queue.worker(Vec::from_iter(second.run)).await;
     assert!(reconnected.commit(&second, "result", vec![addition(name, "next", "", 50)]).await);
     let repeated = queue.worker(Vec::from_iter(second.run)).await.receive().await;
-    assert_eq!(repeated, work_response::Is::Outcome(pb::Outcome { run: second.run, counts: true }));
+    assert_eq!(repeated, work_response::Is::Outcome(pb::Outcome { run: second.run, counts: true, conflict: false }));
     assert!(!worker.commit(&first, "stale", Vec::new()).await);
 
     // A released task returns to its old position, which the pool has passed.

@@ -1,4 +1,4 @@
-//! Uses queues through the gRPC API alone: opens them, adds and follows tasks, and acts as a worker.
+//! Uses queues through the command line, or the gRPC API alone: opens them, adds and follows tasks, and acts as a worker.
 
 use api::etcdserverpb::request_op::Request as Op;
 use api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, TxnResponse};
@@ -15,8 +15,15 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::support::auth::with;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, put_request};
+use crate::support::cluster::Cluster;
 use crate::support::scenario::{TIMEOUT, eventually};
+
+/// `sinew queue` with these arguments, which are separated by spaces.
+pub(crate) fn queue(cluster: &Cluster, arguments: &str) -> Cli {
+    Cli::new(["queue"]).args(arguments.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(","))
+}
 
 pub(crate) fn queues(client: &Client) -> QueuesClient<Channel> {
     QueuesClient::new(client.channel())
@@ -58,6 +65,15 @@ impl Queue {
         Ok(response.into_inner().queues.pop().expect("one queue"))
     }
 
+    /// Waits until the queue has this many ready, delayed, running and failed tasks.
+    pub(crate) async fn reaches(&self, expected: [u64; 4]) {
+        eventually(&format!("a backlog of {expected:?}"), || async {
+            let it = self.backlog().await.map_err(|status| status.to_string())?;
+            if [it.ready, it.delayed, it.running, it.failed] == expected { Ok(()) } else { Err(format!("{it:?}")) }
+        })
+        .await;
+    }
+
     pub(crate) async fn task(&self, id: &str) -> Result<pb::QueueTask, Status> {
         self.get(id, false).await
     }
@@ -96,7 +112,7 @@ impl Queue {
     /// Like [`Self::worker`], as the user with this token, if there is one.
     pub(crate) async fn try_worker(&self, held: Vec<pb::Run>, token: Option<&str>) -> Result<Worker, Status> {
         let (requests, sent) = mpsc::unbounded_channel();
-        let hello = work_request::Is::Hello(pb::Hello { job: self.name.clone(), held });
+        let hello = work_request::Is::Hello(pb::Hello { job: self.name.clone(), held, ..Default::default() });
         requests.send(pb::WorkRequest { is: Some(hello) }).expect("an open stream");
         let stream = UnboundedReceiverStream::new(sent);
         let request = match token {
@@ -122,6 +138,14 @@ impl Worker {
     pub(crate) async fn receive(&mut self) -> work_response::Is {
         let received = timeout(TIMEOUT, self.responses.message()).await.expect("a response in time");
         received.expect("a response").and_then(|response| response.is).expect("an open stream")
+    }
+
+    /// Waits for the error that ends the stream, which must be the next thing to arrive.
+    pub(crate) async fn error(&mut self) -> Status {
+        timeout(TIMEOUT, self.responses.message())
+            .await
+            .expect("a response in time")
+            .expect_err("the end of the stream")
     }
 
     /// Requests one task, and waits for it.

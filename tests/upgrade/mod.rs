@@ -3,6 +3,7 @@
 mod distant;
 mod jobs;
 mod older_releases;
+mod queues;
 mod repairs;
 mod rolling;
 mod stored_clusters;

@@ -72,6 +72,10 @@ class QueueFull(Error):
     """A queue has reached its capacity, so nothing of the transaction was applied."""
 
 
+class TaskExists(Error):
+    """The ID of a new task belongs to a task with another payload, so nothing of the transaction was applied."""
+
+
 class TaskFailed(Error):
     """A task has no attempts left. `error` and `traceback` describe its last run."""
 

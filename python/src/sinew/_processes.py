@@ -19,10 +19,10 @@ from types import FrameType
 from typing import Any, cast
 
 from . import _core
-from ._blocking import after
+from ._blocking import after, finish
 from ._codecs import Codec
 from ._connection import Connection, Handle
-from ._task import Done, Failed, QueueHandler, Task, handle
+from ._task import Done, QueueHandler, Report, Task, failure, handle
 from ._transaction import Transaction
 
 POLL_INTERVAL_SECONDS = 0.1
@@ -52,12 +52,22 @@ class Child:
         """Waits until the child has imported the handler. Returns False if it has exited, or if the wait is stopped."""
         return self._call(self._setup, is_stopped) is not None
 
-    def run(self, task: Task) -> Done | Failed | None:
+    def run(self, task: Task) -> Report | None:
         """The report, or None if the child has exited or the run was stopped."""
+        is_notified = False
+
+        def is_stopped() -> bool:
+            nonlocal is_notified
+            if task.draining and not is_notified:
+                is_notified = True
+                with _reaping:
+                    self._process.terminate()
+            return task.stop.is_set()
+
         fields = (task.id, task.number, task.token, task.attempt, task.payload, task.target)
-        report = self._call(pickle.dumps((fields, task.tx._core.writer_id)), task.stop.is_set)
+        report = self._call(pickle.dumps((fields, task.tx._core.writer_id)), is_stopped)
         if report is not None:
-            return cast(Done | Failed, pickle.loads(report))
+            return cast(Report, pickle.loads(report))
         # Subprocesses must not run beside the next attempt, even if the child has exited.
         if self._process.pid:
             _kill_group(self._process.pid)
@@ -172,10 +182,11 @@ def _unpack_setup(packed: bytes) -> tuple[Handle, QueueHandler, Codec]:
 
 def _serve(pipe: Pipe) -> None:
     """The main function of a child."""
-    # A service manager may signal all processes, but only the parent decides when to stop. Unlike a handler, `SIG_IGN`
-    # would be inherited by subprocesses.
-    for ignored in signal.SIGTERM, signal.SIGINT:
-        catch_signal(ignored, lambda *_: None)
+    # A service manager may signal all processes, but only the parent decides when to stop. It also sends SIGTERM itself,
+    # which the running task sees as `draining`.
+    signals: set[int] = set()
+    for caught in signal.SIGTERM, signal.SIGINT:
+        catch_signal(caught, lambda number, _: signals.add(number))
     os.setsid()
     _exit_with_parent()
     if (setup := _next_request(pipe, None)) is None:
@@ -187,8 +198,18 @@ def _serve(pipe: Pipe) -> None:
             (task_id, number, token, attempt, payload, target), writer_id = pickle.loads(request)
             # The parent reserves the writer's ID until the outcome of the report is known.
             tx = Transaction(_core.Transaction.of_task(client.core, writer_id))
-            task = Task(task_id, number, token, attempt, payload, target, tx)
-            response = pickle.dumps(handle(task, handler, codec))
+            signals.clear()
+            task = Task(task_id, number, token, attempt, payload, target, tx, _is_draining=lambda: bool(signals))
+            response = pickle.dumps(_with_changes(handle(task, handler, codec), task, codec))
+
+
+def _with_changes(report: Report, task: Task, codec: Codec) -> Report:
+    if not isinstance(report, Done):
+        return report
+    try:
+        return Done(report.result, finish(task.tx._core.changes()))
+    except Exception as error:
+        return failure(task, error, codec)
 
 
 def _next_request(pipe: Pipe, response: bytes | None) -> bytes | None:

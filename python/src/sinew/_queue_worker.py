@@ -18,7 +18,7 @@ from ._codecs import Codec
 from ._connection import Handle
 from ._logs import log
 from ._processes import Child, catch_signal, close_all, pack_setup
-from ._task import Done, Failed, QueueHandler, Task
+from ._task import Failed, QueueHandler, Report, Task
 from ._worker import STOP_POLL_INTERVAL_SECONDS, Worker
 
 
@@ -69,7 +69,7 @@ class ProcessWorker(Worker):
             atexit.unregister(self._close_children)
             self._close_children()
 
-    def _execute(self, task: Task) -> Done | Failed | None:
+    def _execute(self, task: Task) -> Report | None:
         child = self._idle.get()
         try:
             if not child.is_alive() or child.epoch != self._handle.connection.core.epoch:

@@ -50,7 +50,7 @@ class QueuedTask:
         return self._result(TaskStatus._make(await complete(self._for_read().finished(self.id, timeout))))
 
     def cancel(self) -> bool:
-        """Cancels the task unless it has finished. Returns whether it is cancelled, so that no run can commit."""
+        """Cancels the task unless it is committed. Returns whether it is cancelled, so that no run can commit."""
         return finish(self._for_write().cancel(self.id))
 
     def retry(self) -> bool:

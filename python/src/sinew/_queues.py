@@ -62,7 +62,8 @@ class Queue:
     def add(self, tx: Any, payload: Any, *, delay: float = 0, id: str | None = None) -> Any:
         """Adds a task when `tx` commits. With a client in place of `tx`, it commits alone; await it with `db.aio`.
 
-        The task is due after `delay` seconds. While the queue keeps a task with this `id`, nothing is added.
+        The task is due after `delay` seconds. While the queue keeps a task with this `id`, the same payload adds
+        nothing, and another fails the transaction with `TaskExists`.
         """
 
         def add_to(open: Transaction | AsyncTransaction) -> QueuedTask:
@@ -106,6 +107,14 @@ class Queue:
     def retry_failed(self) -> None:
         """Makes all failed tasks ready again, in the background."""
         self._job.retry()
+
+    def retry_now(self) -> int:
+        """Makes all tasks ready that wait in a backoff, with all their attempts. Returns their number."""
+        return finish(_core.Queue(self._handle.for_write(), self.name).retry_now())
+
+    def cancel_failed(self) -> int:
+        """Cancels all failed tasks, so that they expire. Returns their number."""
+        return finish(_core.Queue(self._handle.for_write(), self.name).cancel_failed())
 
     def pause(self) -> None:
         """Stops assigning tasks. They can still be added."""

@@ -3,13 +3,16 @@
 Invariant: whatever a handler or a codec does, there is a report that the server accepts, so a bad task fails alone.
 """
 
+import inspect
+import signal
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from subprocess import CalledProcessError
 from traceback import TracebackException
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
-from ._blocking import finish
 from ._codecs import Codec
 from ._keys import Data, encode
 from ._logs import log
@@ -28,6 +31,9 @@ ERROR_BYTES_MAX = 4096
 SUMMARY_CHARACTERS_MAX = 1000
 # The limit for each message or frame of a traceback.
 PART_BYTES_MAX = 1024
+# A supervisor may signal a handler's subprocess and its worker together. That failure waits this long, so that the
+# worker is known to be stopping.
+SIGNAL_WAIT_SECONDS = 0.2
 
 
 class PermanentFailure(Exception):
@@ -44,14 +50,20 @@ class Task(Generic[Payload]):
     token: int
     """Higher in every run: a fencing token."""
     attempt: int
-    """1 in the first run."""
+    """From 1. A run after a conflict or an interruption has the number of the one before."""
     payload: Payload
     """Bytes, or what the codec of a queue has decoded."""
     target: str
     tx: Transaction
-    """Commits atomically with the result. After a conflict, the task is retried."""
+    """Commits atomically with the result. After a conflict, the task runs again without using up an attempt."""
     stop: threading.Event = field(default_factory=threading.Event)
     """Set when the result can no longer count, for example after a cancellation."""
+    _is_draining: Callable[[], bool] = field(default=bool, repr=False, compare=False)
+
+    @property
+    def draining(self) -> bool:
+        """Whether the worker is stopping. An exception then gives the task back, without using up an attempt."""
+        return self._is_draining()
 
 
 Handler: TypeAlias = Callable[[Task], Data | None]
@@ -60,7 +72,8 @@ QueueHandler: TypeAlias = Callable[[Task[Any]], Any]
 
 class Done(NamedTuple):
     result: bytes
-    changes: bytes
+    changes: bytes | None = None
+    """None if they are still in the transaction of the task."""
 
 
 class Failed(NamedTuple):
@@ -68,15 +81,33 @@ class Failed(NamedTuple):
     is_final: bool = False
 
 
-def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Done | Failed:
+class Unusable(NamedTuple):
+    """The handler cannot run any task."""
+
+    reason: str
+
+
+Report: TypeAlias = Done | Failed | Unusable
+
+
+def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Report:
     """Calls the handler, and returns the report. Only a queue has a codec."""
     try:
-        result = _encoded(handler(task if codec is None else _decoded(task, codec)), codec)
-        return Done(result, finish(task.tx._core.changes()))
+        result = handler(task if codec is None else _decoded(task, codec))
+        if result is not None and inspect.iscoroutine(result):
+            result.close()
+            return Unusable("a handler cannot return a coroutine: call asyncio.run in a plain function")
+        return Done(_encoded(result, codec))
     except BaseException as error:
-        task.tx._core.abort()
-        log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=True)
-        return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
+        return failure(task, error, codec)
+
+
+def failure(task: Task, error: BaseException, codec: Codec | None) -> Failed:
+    task.tx._core.abort()
+    log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=error)
+    if isinstance(error, CalledProcessError) and error.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM):
+        time.sleep(SIGNAL_WAIT_SECONDS)
+    return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
 
 
 def _decoded(task: Task, codec: Codec) -> Task[Any]:

@@ -17,7 +17,7 @@ from ._codecs import Codec
 from ._connection import Handle
 from ._errors import Closed, Error
 from ._logs import log
-from ._task import Done, Failed, QueueHandler, Task, handle
+from ._task import Done, Failed, QueueHandler, Report, Task, Unusable, handle
 from ._transaction import Transaction
 
 STOP_POLL_INTERVAL_SECONDS = 0.1
@@ -50,6 +50,8 @@ class Worker:
         self._stop = stop
         self._codec = codec
         self._lock = threading.Lock()
+        # Only one idle thread waits for runs, so that a busy one can take many without a switch of threads.
+        self._waiting = threading.Lock()
         # The threads that have a slot, with the run of each that is busy.
         self._threads: set[threading.Thread] = set()
         self._busy: dict[threading.Thread, Running] = {}
@@ -131,7 +133,7 @@ class Worker:
     def _serve(self, core: _core.Worker) -> None:
         thread = threading.current_thread()
         try:
-            while (run := finish(core.next())) and self._run(core, run, thread):
+            while (run := core.take() or self._next(core)) and self._run(core, run, thread):
                 pass
         except Closed:
             # `work` raises this too.
@@ -142,6 +144,13 @@ class Worker:
             with self._lock:
                 self._threads.discard(thread)
 
+    def _next(self, core: _core.Worker) -> _core.Run | None:
+        """Returns None after the end of the worker."""
+        with self._waiting:
+            while not (run := core.take()) and finish(core.has_runs()):
+                pass
+        return run
+
     def _run(self, core: _core.Worker, run: _core.Run, thread: threading.Thread) -> bool:
         """Returns whether the thread still has its slot."""
         report = None
@@ -151,7 +160,9 @@ class Worker:
             if not (self._drain_if_stopping(core) or run.has_ended()):
                 if len(self._threads) < self._parallel:
                     self._start_thread(core)
-                report = self._execute(Task(*run.fields, Transaction(run.tx), Ended(run)))
+                report = self._execute(Task(*run.fields, Transaction(run.tx), Ended(run), self._is_stopping))
+                if isinstance(report, Unusable):
+                    self._fault = self._fault or TypeError(report.reason)
         finally:
             with self._lock:
                 has_slot = self._busy.pop(thread, None) is not None
@@ -162,10 +173,10 @@ class Worker:
                     run.succeed(result, changes)
                 case Failed(error, is_final):
                     run.fail(error, is_final)
-                case None:
+                case Unusable() | None:
                     run.release()
         return has_slot
 
-    def _execute(self, task: Task) -> Done | Failed | None:
+    def _execute(self, task: Task) -> Report | None:
         """Returns None if the handler was not called."""
         return handle(task, self._handler, self._codec)

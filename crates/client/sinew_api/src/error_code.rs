@@ -87,6 +87,8 @@ error_codes! {
     Fenced = "fenced",
     /// The transaction adds a task to a queue that is at its capacity.
     QueueFull = "queue-full",
+    /// The ID of a new task belongs to a task with another payload. Nothing was written.
+    TaskExists = "task-exists",
     /// The request uses a queue, but the cluster version is below 6.
     QueuesUnsupported = "queues-unsupported",
 }

@@ -26,6 +26,9 @@ pub const HISTORY_METADATA: &str = "sinew-history";
 /// The metadata key with which a transaction lifts etcd's default limit on its operations. Its value is `true`.
 pub const LARGE_TXN_METADATA: &str = "sinew-large-txn";
 
+/// Begins the name under which a standby reports to its source, like a backup, which history it still needs.
+pub const STANDBY_COPY_PREFIX: &str = "standby:";
+
 /// Users, roles and permissions.
 pub mod authpb {
     include!("gen/authpb.rs");

@@ -270,6 +270,7 @@ methods! {
     QueuesGetTask => { access: Request, effect: Read, long: true },
     QueuesCancelTask => { access: Request, effect: Write },
     QueuesRetryTask => { access: Request, effect: Write },
+    QueuesChangeTasks => { access: Request, effect: Write },
     QueuesListFailed => { access: Request, effect: Read },
     HealthCheck => { access: Open, effect: Read },
     HealthWatch => { access: Open, effect: Read },

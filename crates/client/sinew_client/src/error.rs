@@ -74,6 +74,8 @@ pub enum ErrorKind {
     Rejected,
     /// The transaction adds a task to a queue that is at its capacity.
     QueueFull,
+    /// The ID of a new task belongs to a task with another payload, so the whole transaction has failed.
+    TaskExists,
     /// The task of a queue has failed permanently.
     TaskFailed,
     /// The task of a queue was cancelled.
@@ -225,6 +227,7 @@ fn kind_of(status: &Status) -> ErrorKind {
         (Some(Own(DeleteTooLarge | KeyTooLong | ReadTooLarge | ResponseDropped | ResponseTooLarge)), _)
         | (Some(RequestTooLarge | TooManyOperations), _) => ErrorKind::TooLarge,
         (Some(Own(ErrorCode::QueueFull)), _) => ErrorKind::QueueFull,
+        (Some(Own(ErrorCode::TaskExists)), _) => ErrorKind::TaskExists,
         (Some(Own(ErrorCode::QueuesUnsupported)), _) | (_, Code::Unimplemented) => ErrorKind::Unsupported,
         (_, Code::InvalidArgument) => ErrorKind::Invalid,
         (_, Code::NotFound) => ErrorKind::NotFound,

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
+use api::sinew::v1::change_tasks_request::Action;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
@@ -33,7 +34,7 @@ pub struct Backlog {
     pub delayed: u64,
     /// Held by a worker.
     pub running: u64,
-    /// Failed permanently, and still kept.
+    /// Failed permanently. They stay until they are retried or cancelled.
     pub failed: u64,
     /// For how long the oldest ready task has been due, or zero.
     pub oldest_age: Duration,
@@ -93,7 +94,7 @@ impl Queue {
         Ok(Backlog { ready, delayed, running, failed, oldest_age: Duration::from_millis(oldest_age_ms) })
     }
 
-    /// The tasks that have failed permanently, and are still kept.
+    /// The tasks that have failed permanently.
     pub fn failed(&self) -> FailedTasks {
         FailedTasks::new(&self.job.client, &self.job.name)
     }
@@ -101,6 +102,30 @@ impl Queue {
     /// Makes all failed tasks ready again. The cluster does that in the background.
     pub async fn retry_failed(&self) -> Result<(), Error> {
         self.job.retry().await
+    }
+
+    /// Makes all tasks ready that wait in a backoff, with all their attempts. Returns their number.
+    pub async fn retry_now(&self) -> Result<u64, Error> {
+        self.change_tasks(Action::RetryNow).await
+    }
+
+    /// Cancels all failed tasks, so that they expire. Returns their number.
+    pub async fn cancel_failed(&self) -> Result<u64, Error> {
+        self.change_tasks(Action::CancelFailed).await
+    }
+
+    async fn change_tasks(&self, action: Action) -> Result<u64, Error> {
+        let mut request = pb::ChangeTasksRequest { queue: self.job.name.clone(), ..Default::default() };
+        request.set_action(action);
+        let mut changed = 0;
+        loop {
+            let page = write(&self.job.client, Kind::Write, request.clone()).await?;
+            changed += page.changed;
+            if page.next_page_token.is_empty() {
+                return Ok(changed);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 
     /// Stops assigning tasks. Running ones continue, and more can be added.

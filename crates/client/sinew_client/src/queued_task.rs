@@ -39,6 +39,8 @@ pub struct TaskStatus {
     pub traceback: String,
     /// The runs that have failed or were lost.
     pub failures: u32,
+    /// The runs that were repeated because a key that they had read was changed.
+    pub conflicts: u32,
 }
 
 /// The state of a task of a queue.
@@ -152,11 +154,20 @@ impl FailedTasks {
 
 impl TaskStatus {
     fn of(task: pb::QueueTask) -> Result<Self, Error> {
-        let pb::QueueTask { id, state, payload, result, error, failures, .. } = task;
+        let pb::QueueTask { id, state, payload, result, error, failures, conflicts, .. } = task;
         let state = TaskState::parse(&state)?;
         let result = (state == TaskState::Committed).then_some(result);
         let (error, traceback) = error.split_once('\n').unwrap_or((error.as_str(), ""));
-        Ok(Self { id, state, payload, result, error: error.to_owned(), traceback: traceback.to_owned(), failures })
+        Ok(Self {
+            id,
+            state,
+            payload,
+            result,
+            error: error.to_owned(),
+            traceback: traceback.to_owned(),
+            failures,
+            conflicts,
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use crate::job::Job;
 use crate::options::Consistency;
 use crate::raw::requests::{owned, read_key};
 use crate::raw::server_error::ServerError;
-use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Tally};
+use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Stopper, Tally};
 use crate::raw::{AttemptError, Boxed, CallError};
 use crate::transaction::{Transaction, Writer};
 
@@ -41,16 +41,17 @@ pub struct Task {
     pub payload: Bytes,
     /// The key that the task operates on, if it has one.
     pub target: Option<String>,
-    /// The number of this run, from 1.
+    /// The number of this attempt, from 1. A run after a conflict or an interruption has that of the one before.
     pub attempt: u32,
     /// Higher in every run of this task: a fencing token for other services.
     pub token: i64,
-    /// Commits atomically with the result. After a conflict the task is retried.
+    /// Commits atomically with the result. After a conflict the task runs again, without using up an attempt.
     pub tx: Transaction,
     #[doc(hidden)]
     pub number: u32,
     #[doc(hidden)]
     pub slot: Arc<Slot>,
+    stopper: Stopper,
 }
 
 /// The worker requests no task in place of a run until this is dropped. So a handler that cannot be dropped, and is
@@ -109,6 +110,13 @@ impl Task {
         Finished(End::Open(owned(result), Box::new(self.tx)))
     }
 
+    /// Whether the worker is stopping. A long handler may then save its progress and return an error, which uses up no
+    /// attempt.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.stopper.phase() != Phase::Working
+    }
+
     /// Fails the task permanently. An error from the handler retries it instead.
     pub fn fail(self, reason: impl Into<String>) -> Finished {
         Ending::FailedPermanently(reason.into()).into()
@@ -143,8 +151,8 @@ impl Job {
         self.work_until(std::future::pending(), parallel, handler).await
     }
 
-    /// Like [`Job::work`], but also returns when `stop` completes. A run that this interrupts counts as an attempt;
-    /// see [`Job::draining`].
+    /// Like [`Job::work`], but also returns when `stop` completes. It interrupts its runs, which uses up no attempt
+    /// unless there is only one; see [`Job::draining`].
     pub async fn work_until<F>(
         &self,
         stop: impl Future<Output = ()>,
@@ -164,7 +172,8 @@ impl Job {
             is_queue: self.is_queue,
         });
         let occupied = watch::Sender::new(0);
-        let runner = Handlers { executor, reports, occupied: occupied.clone() };
+        let stopper = Stopper::default();
+        let runner = Handlers { executor, reports, occupied: occupied.clone(), stopper: stopper.clone() };
         let mut worker = work_stream::Worker::new(
             &self.client.connection().connector,
             self.name.clone(),
@@ -173,6 +182,8 @@ impl Job {
             received,
         );
         worker.occupied = occupied;
+        worker.stopper = stopper;
+        worker.shares_claims = true;
         worker.call = Some(self.client.write_call());
         let mut stop = std::pin::pin!(stop);
         if self.follows && !self.is_queue {
@@ -204,6 +215,7 @@ struct Handlers {
     executor: Arc<Executor>,
     reports: mpsc::UnboundedSender<(pb::Run, Report)>,
     occupied: watch::Sender<usize>,
+    stopper: Stopper,
 }
 
 /// What the runs of a worker share.
@@ -237,6 +249,7 @@ impl Runner for Handlers {
             tx,
             number: run.task,
             slot: Arc::new(Slot::take(&self.occupied)),
+            stopper: self.stopper.clone(),
         };
         let id = task.id.clone();
         let attempt = task.attempt;
@@ -269,6 +282,10 @@ impl Runner for Handlers {
 
     fn on_refused(Run { id, attempt, .. }: &Run) {
         tracing::warn!("the report of task {id} was refused in attempt {attempt}: its status has the cause");
+    }
+
+    fn on_waiting(&mut self, reason: &str) {
+        tracing::warn!(reason, "results wait for space in the store, and take the place of further tasks");
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Error> {

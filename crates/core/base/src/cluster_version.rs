@@ -26,6 +26,9 @@ impl ClusterVersion {
     pub const RECORD_PAGES: Self = Self(7);
     /// A follower that is a quorum with its leader commits entries itself, and confirms its own lease requests.
     pub const CONDITIONAL_COMMITS: Self = Self(7);
+    /// Queues store small tasks in one key, and can change their lanes. Jobs with a used name name their tasks
+    /// differently, and the history is compacted before they fill the quota.
+    pub const COMPACT_TASKS: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

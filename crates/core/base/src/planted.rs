@@ -320,6 +320,16 @@ defects! {
     RetryNotQueued = "K31",
     /// The result of a queue's task is committed although its run has ended.
     CommitWithoutToken = "K32",
+    /// A run that its worker's stop has interrupted uses up an attempt.
+    InterruptionUsesAttempt = "K33",
+    /// A worker gets any number of tasks whose last run was lost.
+    LostTasksRunTogether = "K34",
+    /// A worker whose runs keep failing gets as many tasks as any other.
+    FailingWorkerNotSlowed = "K35",
+    /// The failed tasks of a queue expire.
+    FailedTasksExpire = "K36",
+    /// The key of a shared claim is deleted when the first of its runs ends.
+    SharedClaimClosedEarly = "K37",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.

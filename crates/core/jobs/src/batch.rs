@@ -27,6 +27,8 @@ pub struct Batch {
     /// The parts that share the guard `common`.
     shared: Vec<Op>,
     common: Vec<Compare>,
+    /// The operations that the caller will append to the request.
+    reserved: usize,
     /// The largest [`width`] of any part.
     widest: usize,
     written: BTreeSet<Bytes>,
@@ -82,7 +84,7 @@ impl Batch {
         footprint.add(&part);
         let widest = self.widest.max(width(&part));
         // Assumes a shared guard, which adds a nesting level and its compares.
-        let is_wide = self.len() + 3 + widest > OPS_MAX;
+        let is_wide = self.len() + self.reserved + 3 + widest > OPS_MAX;
         let is_full = is_wide || self.bytes + footprint.bytes > BYTES_MAX || self.is_closed;
         let meets = footprint.written.iter().any(|key| self.written.contains(key) || self.compared.contains(key))
             || footprint.compared.iter().any(|key| self.written.contains(key));
@@ -117,6 +119,12 @@ impl Batch {
         Ok(())
     }
 
+    /// Leaves space for an operation that the caller appends to the request. Call it before adding the part that needs
+    /// the operation.
+    pub const fn reserve(&mut self) {
+        self.reserved += 1;
+    }
+
     fn len(&self) -> usize {
         self.parts.len() + self.shared.len()
     }
@@ -135,6 +143,42 @@ impl Batch {
         }
         txn::always(self.parts)
     }
+}
+
+/// As few requests as hold these parts.
+#[must_use]
+#[expect(clippy::missing_panics_doc, reason = "an empty batch accepts any part")]
+pub fn requests(parts: Vec<Txn>) -> Vec<Txn> {
+    let mut requests = Vec::new();
+    let mut batch = Batch::default();
+    for part in parts {
+        if let Err(part) = batch.add(part) {
+            requests.push(std::mem::take(&mut batch).into_txn());
+            batch.add(part).expect("an empty batch accepts any part");
+        }
+    }
+    if !batch.is_empty() {
+        requests.push(batch.into_txn());
+    }
+    requests
+}
+
+/// One request for each part of a batch, in order, because a full store accepts only small ones. Each has the guards
+/// that enclose its part, so no part may change those.
+#[must_use]
+pub fn divided(request: Txn) -> Vec<Txn> {
+    if !request.success.iter().all(|op| matches!(op, Op::Txn(_))) {
+        return vec![request];
+    }
+    let mut parts = Vec::new();
+    for op in request.success {
+        let Op::Txn(part) = op else { continue };
+        for mut part in divided(part) {
+            part.compares.extend(request.compares.iter().cloned());
+            parts.push(part);
+        }
+    }
+    parts
 }
 
 /// The number of operations or compares on the longest path through a transaction, as etcd counts them.

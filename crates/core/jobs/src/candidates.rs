@@ -9,10 +9,11 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
+use crate::attempts::JOB_PAUSE_MS_MAX;
 use crate::clock::AHEAD_MS_MAX;
 use crate::keys::{self, Group, LaneKeys, State};
 use crate::record::{Damaged, JobRecord, Slots};
-use crate::task::{IdleTask, PAUSE_MS_MAX};
+use crate::task::IdleTask;
 use crate::txn;
 
 /// Ready tasks read per scan.
@@ -58,8 +59,8 @@ pub struct ScanResult {
     pub key_slots: BTreeMap<String, BTreeSet<u32>>,
     /// Where the next scan continues among the tasks that wait for a slot.
     pub blocked_from: Bytes,
-    /// Runs of a queue that have ended in the store, by number and token.
-    pub ended_runs: Vec<(u32, Revision)>,
+    /// Runs of a queue whose status has changed since their claim, by number and token, with its revision.
+    pub changed_runs: Vec<(u32, Revision, Revision)>,
     /// Tasks that cannot be read.
     pub damaged: Vec<Damaged>,
 }
@@ -84,7 +85,7 @@ impl JobScan {
     }
 
     fn stranded_from_ms(&self) -> u64 {
-        self.now_ms.saturating_add(self.record.job.rules.pause_ms.max(PAUSE_MS_MAX)).saturating_add(AHEAD_MS_MAX)
+        self.now_ms.saturating_add(self.record.job.rules.pause_ms.max(JOB_PAUSE_MS_MAX)).saturating_add(AHEAD_MS_MAX)
     }
 
     /// What to read.
@@ -301,7 +302,7 @@ mod tests {
 
     fn idle(index: u32, priority: u8) -> IdleTask {
         let past = TaskHistory { priority, ..TaskHistory::default() };
-        IdleTask { index, state: State::Ready { priority }, changed: Revision(1), past }
+        IdleTask { index, state: State::Ready { priority }, changed: Revision(1), past, is_as_added: false }
     }
 
     #[test]

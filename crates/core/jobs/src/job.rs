@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{KeyValue, Op, Txn};
+use mvcc::{KeyValue, Op, OpResult, Txn, TxnResult};
 
 use crate::count::Counts;
 use crate::keys::{self, Group, LaneKeys, State};
@@ -35,6 +35,23 @@ pub fn create(name: &str, job: &Job) -> Txn {
         success: vec![txn::put(key.clone(), encode(job))],
         failure: vec![txn::get(key)],
     }
+}
+
+/// Like [`create`], but sets [`Job::has_used_name`] if a job of that name has run before. Members of 0.6 would ignore
+/// that, so it needs cluster version 7.
+#[must_use]
+pub fn create_distinct(name: &str, job: &Job) -> Txn {
+    let used = Job { has_used_name: true, ..job.clone() };
+    let step = create(name, job);
+    let compares = vec![txn::exists(keys::removed_job(name))];
+    let either = Txn { compares, success: create(name, &used).success, failure: step.success };
+    Txn { success: vec![Op::Txn(either)], ..step }
+}
+
+/// Whether the job that [`create`] or [`create_distinct`] has written has a used name.
+#[must_use]
+pub fn has_used_name(result: &TxnResult) -> bool {
+    result.responses.iter().any(|response| matches!(&response.result, OpResult::Txn(either) if either.succeeded))
 }
 
 /// How many of these tasks the next request takes, at least one.
@@ -198,7 +215,12 @@ pub fn removed(record: &JobRecord) -> Txn {
     let key = keys::job(&record.name);
     let mut compares = vec![txn::is_changed_at(key.clone(), record.changed)];
     compares.extend(record.lane_keys().iter().map(|lane| txn::is_empty(lane.all())));
-    Txn { compares, success: vec![txn::delete(key)], failure: Vec::new() }
+    let mut success = vec![txn::delete(key)];
+    // The jobs of a schedule have unique names, and producers choose the IDs in a queue.
+    if record.job.has_begun && record.job.schedule.is_none() && !record.job.is_queue() {
+        success.push(txn::put(keys::removed_job(&record.name), Bytes::new()));
+    }
+    Txn { compares, success, failure: Vec::new() }
 }
 
 /// A summary of a task list, built incrementally.

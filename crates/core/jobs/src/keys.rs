@@ -7,6 +7,7 @@
 //! sinew-jobs/-/job/J          definition and state of job J
 //! sinew-jobs/-/cron/S         schedule S; `…/last`, `…/running`
 //! sinew-jobs/-/uptime         the time by which ended jobs expire
+//! sinew-jobs/removed/J        a job of this name has run, and was removed
 //! sinew-jobs/LANE/J/load      how many tasks are loaded        sinew-jobs/LANE/J/open    tasks may be claimed
 //! sinew-jobs/LANE/J/t/I       task I as submitted              sinew-jobs/LANE/J/k/N     slot N of the job's limit
 //! sinew-jobs/LANE/J/q/P/I  b/KEY/P/I  w/MS/I  r/I  c/I  f/I  x/I   its state, see [`State`]
@@ -20,9 +21,12 @@
 //! sinew-jobs/Q:N/Q/lanes      tasks may be added
 //! sinew-jobs/Q:N/Q/t/ID       the payload                      sinew-jobs/Q:N/Q/s/ID     its status and result
 //! sinew-jobs/Q:N/Q/q/MS/ID  w/MS/ID  r/I  c/REV/ID  f/REV/ID  x/REV/ID                   its state
+//! sinew-jobs/Q:N/Q/i/ID       a compact task                   sinew-jobs/Q:N/Q/h/NAME   a shared claim
+//! sinew-jobs/Q:N/Q/d/REV/NAME the compact tasks that one request has committed
 //! ```
 
 use std::fmt::Display;
+use std::io::Write as _;
 
 use base::Revision;
 use bytes::Bytes;
@@ -39,6 +43,8 @@ pub const SHARED_KEY_BYTES_MAX: usize = 512;
 pub const ID_BYTES_MAX: usize = 128;
 /// Lanes that jobs are spread over by their names.
 const LANES: u32 = 64;
+/// Enough for the part of most keys that follows the job's name.
+const USUAL_SUFFIX_BYTES: usize = 64;
 
 /// The state of a task, which is encoded in its key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -183,13 +189,15 @@ pub enum Entry {
 pub struct LaneKeys {
     job: String,
     lane: String,
+    /// See [`Self::all`].
+    prefix: Bytes,
 }
 
 impl LaneKeys {
     /// The keys of `job` in `lane`.
     #[must_use]
     pub fn new(job: &str, lane: &str) -> Self {
-        Self { job: job.to_owned(), lane: lane.to_owned() }
+        Self { job: job.to_owned(), lane: lane.to_owned(), prefix: [ROOT, lane, "/", job, "/"].concat().into() }
     }
 
     /// The job's name.
@@ -199,7 +207,14 @@ impl LaneKeys {
     }
 
     fn key(&self, rest: impl Display) -> Bytes {
-        Bytes::from(format!("{ROOT}{}/{}/{rest}", self.lane, self.job))
+        let mut key = Vec::with_capacity(self.prefix.len() + USUAL_SUFFIX_BYTES);
+        key.extend_from_slice(&self.prefix);
+        write!(key, "{rest}").expect("a vector accepts any write");
+        key.into()
+    }
+
+    fn key_of_id(&self, kind: &str, id: &str) -> Bytes {
+        [&self.prefix, kind.as_bytes(), id.as_bytes()].concat().into()
     }
 
     fn lane_key(&self, rest: impl Display) -> Bytes {
@@ -209,7 +224,7 @@ impl LaneKeys {
     /// The prefix of all keys of the job, except its definition.
     #[must_use]
     pub fn all(&self) -> Bytes {
-        self.key("")
+        self.prefix.clone()
     }
 
     /// Number of loaded tasks.
@@ -374,18 +389,53 @@ impl LaneKeys {
     /// The payload of a task.
     #[must_use]
     pub fn payload(&self, id: &str) -> Bytes {
-        self.key(format_args!("t/{id}"))
+        self.key_of_id("t/", id)
     }
 
     /// The last state of a task other than running, and its result.
     #[must_use]
     pub fn status(&self, id: &str) -> Bytes {
-        self.key(format_args!("s/{id}"))
+        self.key_of_id("s/", id)
+    }
+
+    /// A [compact](crate::queue::compact) task.
+    #[must_use]
+    pub fn compact(&self, id: &str) -> Bytes {
+        self.key_of_id("i/", id)
+    }
+
+    /// The prefix of the claims that runs share.
+    #[must_use]
+    pub fn shared_claims(&self) -> Bytes {
+        self.key("h/")
+    }
+
+    /// One of them.
+    pub(crate) fn shared_claim(&self, name: u64) -> Bytes {
+        self.key(format_args!("h/{name:016x}"))
+    }
+
+    /// The prefix of the lists of committed compact tasks.
+    pub(crate) fn committed_lists(&self) -> Bytes {
+        self.key("d/")
+    }
+
+    /// One of them, for runs with this token. With an empty name, it is the prefix of all for the token.
+    pub(crate) fn committed_list(&self, token: Revision, name: &str) -> Bytes {
+        self.key(format_args!("d/{:016x}/{name}", token.0))
     }
 
     /// A key that never exists.
     pub(crate) fn absent(&self, id: &str) -> Bytes {
-        self.key(format_args!("absent/{id}"))
+        self.key_of_id("absent/", id)
+    }
+
+    /// The lane and the ID in a key from [`Self::absent`].
+    pub(crate) fn read_absent(key: &[u8]) -> Option<(Self, String)> {
+        let rest = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
+        let (lane, rest) = rest.split_once('/')?;
+        let (queue, rest) = rest.split_once('/')?;
+        Some((Self::new(queue, lane), rest.strip_prefix("absent/")?.to_owned()))
     }
 
     /// A task in a state other than running. With an empty ID, it is the prefix of all tasks at this position.
@@ -398,12 +448,13 @@ impl LaneKeys {
     #[must_use]
     pub fn read_queued(&self, key: &[u8]) -> Option<(Group, u64, String)> {
         const GROUPS: [Group; 5] = [Group::Ready, Group::Delayed, Group::Committed, Group::Failed, Group::Cancelled];
-        let rest = std::str::from_utf8(key.strip_prefix(&self.all()[..])?).ok()?;
+        let rest = std::str::from_utf8(key.strip_prefix(&self.prefix[..])?).ok()?;
         let (kind, rest) = rest.split_once('/')?;
-        let group = GROUPS.into_iter().find(|group| kind.starts_with(group.letter()))?;
+        let group = GROUPS.into_iter().find(|group| kind.chars().eq([group.letter()]))?;
         let (position, id) = rest.split_once('/')?;
+        let is_canonical = position.len() == 16 && position.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
         let position = u64::from_str_radix(position, 16).ok()?;
-        (is_id(id) && self.queued(group, position, id) == key).then(|| (group, position, id.to_owned()))
+        (is_canonical && is_id(id)).then(|| (group, position, id.to_owned()))
     }
 }
 
@@ -413,13 +464,11 @@ pub fn queue_prefix(queue: &str) -> Bytes {
     Bytes::from(format!("{ROOT}{queue}:"))
 }
 
-/// Whether a key is in a lane of a queue, and is not a payload. Only an addition writes a payload.
-#[must_use]
-pub fn is_queue_state(key: &[u8]) -> bool {
-    let Some(rest) = key.strip_prefix(ROOT.as_bytes()) else { return false };
-    let mut parts = rest.split(|byte| *byte == b'/');
-    let is_queue = parts.next().is_some_and(|lane| lane.contains(&b':') && !lane.starts_with(b"@"));
-    is_queue && parts.nth(1).is_some_and(|kind| kind != b"t")
+/// The segment after the queue's name, if a key is in a lane of a queue.
+pub(crate) fn queue_key_kind(key: &[u8]) -> Option<&[u8]> {
+    let mut parts = key.strip_prefix(ROOT.as_bytes())?.split(|byte| *byte == b'/');
+    parts.next().filter(|lane| lane.contains(&b':') && !lane.starts_with(b"@"))?;
+    parts.nth(1)
 }
 
 /// The name of a lane of a queue.
@@ -481,6 +530,12 @@ pub fn definitions() -> Bytes {
 #[must_use]
 pub fn job(name: &str) -> Bytes {
     Bytes::from(format!("{ROOT}-/job/{name}"))
+}
+
+/// Shows that a job of this name has run, and was removed.
+#[must_use]
+pub fn removed_job(name: &str) -> Bytes {
+    Bytes::from(format!("{ROOT}removed/{name}"))
 }
 
 /// The prefix of all job definitions.
@@ -572,6 +627,12 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Err(format!("the name {name:?} must begin with a letter or a digit"));
     }
     Ok(())
+}
+
+/// The error for a name that a job, a queue or a schedule has already, as `kind` says.
+#[must_use]
+pub fn name_taken(name: &str, kind: &str) -> String {
+    format!("{name:?} is the name of a {kind}, and jobs, queues and schedules share their names: use another")
 }
 
 /// Checks that a job may have one task for each key with this prefix.

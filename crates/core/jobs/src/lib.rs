@@ -10,12 +10,16 @@
 //! | [`lanes`] | how the tasks of a job are spread over partitions |
 //! | [`input`] | reads a file of tasks |
 //! | [`job`], [`task`] | every step as a transaction |
+//! | [`changes`] | what a task may commit with its result |
+//! | [`attempts`] | which ends of a run use up an attempt |
 //! | [`control`] | pause, resume, cancel, retry, remove; and in which state each is allowed |
 //! | [`batch`] | many steps as one request |
+//! | [`query`] | reads that take several requests |
 //! | [`candidates`] | which task of a job is claimed next |
 //! | [`queue`] | jobs that stay open, and whose tasks have IDs |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
+//! | [`roster`] | which worker gets a task, and how long one that has left keeps its runs |
 //! | [`run_status`] | whether the result of a run counts that another pool may hold |
 //! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`retention`], [`agenda`] | when ended jobs are removed; what is due next |
@@ -27,8 +31,10 @@
 //! command line, the server and the simulator.
 
 pub mod agenda;
+pub mod attempts;
 pub mod batch;
 pub mod candidates;
+pub mod changes;
 pub mod clock;
 pub mod control;
 pub mod count;
@@ -39,10 +45,12 @@ pub mod job;
 pub mod keys;
 pub mod lanes;
 pub mod pool_set;
+pub mod query;
 pub mod queue;
 pub mod reaper;
 pub mod record;
 pub mod retention;
+pub mod roster;
 mod rules;
 pub mod run_status;
 pub mod schedule;
@@ -51,11 +59,15 @@ pub mod txn;
 pub mod verify;
 pub mod worker_pool;
 
+pub use attempts::End;
+pub use changes::Changes;
 pub use clock::Clock;
 pub use control::Control;
 pub use count::Counts;
 pub use keys::LaneKeys;
 pub use pool_set::PoolSet;
+pub use query::Query;
 pub use record::{Damaged, Job, JobRecord, JobState, Lane, Rules, Task};
-pub use task::{Changes, IdleTask, Outcome, Run};
-pub use worker_pool::{Effect, End, StopReason, StoreResponse, WorkerPool};
+pub use roster::Roster;
+pub use task::{IdleTask, Outcome, Run};
+pub use worker_pool::{Effect, StopReason, StoreResponse, WorkerPool};

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Prng, Revision};
 
+use crate::attempts::End;
 use crate::fair_share::{FairShare, JobLoad};
 use crate::keys::LaneKeys;
 use crate::record::JobRecord;
-use crate::worker_pool::{Effect, End, WorkerPool};
+use crate::worker_pool::{Effect, WorkerPool};
 
 /// Maximum pools per host. Each may hold a session and scans on its own.
 pub const POOLS_MAX: usize = 64;
@@ -26,7 +27,9 @@ pub struct PoolSet {
     fair_share: FairShare,
     /// Workers that belong to no pool.
     idle: usize,
-    /// Crews with nothing more to do, and why.
+    /// See [`Self::set_suspect_slots`].
+    suspect_slots: usize,
+    /// Pools with nothing more to do, and why.
     ended: BTreeMap<usize, String>,
 }
 
@@ -44,7 +47,14 @@ impl PoolSet {
         if pools.len() > 1 {
             pools.iter_mut().for_each(WorkerPool::scan_without_workers);
         }
-        Self { pools, jobs: firsts, fair_share: FairShare::default(), idle: 0, ended: BTreeMap::new() }
+        Self {
+            pools,
+            jobs: firsts,
+            fair_share: FairShare::default(),
+            idle: 0,
+            suspect_slots: usize::MAX,
+            ended: BTreeMap::new(),
+        }
     }
 
     /// The pool at this index.
@@ -86,6 +96,26 @@ impl PoolSet {
         match &mut self.pools[..] {
             [only] => only.add_workers(more),
             _ => self.idle += more,
+        }
+    }
+
+    /// Sets the number of idle workers, including those for which the next poll starts a run.
+    pub(crate) fn set_idle_workers(&mut self, count: usize) {
+        let current =
+            self.idle + self.pools.iter().map(|pool| pool.idle_workers() + pool.starts().count()).sum::<usize>();
+        self.add_workers(count.saturating_sub(current));
+        self.remove_workers(current.saturating_sub(count));
+    }
+
+    /// Limits how many tasks may start now whose last run was lost.
+    pub(crate) const fn set_suspect_slots(&mut self, slots: usize) {
+        self.suspect_slots = slots;
+    }
+
+    /// See [`WorkerPool::share_claims`].
+    pub fn share_claims(&mut self) {
+        for pool in &mut self.pools {
+            pool.share_claims();
         }
     }
 
@@ -151,12 +181,20 @@ impl PoolSet {
 
     /// Returns the actions that are due, each with its pool. [`Effect::Ended`] is returned once all pools have ended.
     pub fn poll(&mut self, now_ms: u64) -> Vec<(usize, Effect)> {
+        let claimed: usize = self.pools.iter().map(WorkerPool::claimed_suspects).sum();
+        let mut suspect_slots = self.suspect_slots.saturating_sub(claimed);
         if self.pools.len() > 1 {
+            for pool in &mut self.pools {
+                pool.suspect_slots = suspect_slots;
+            }
             self.share_out(now_ms);
         }
         let mut effects = Vec::new();
         for (number, pool) in self.pools.iter_mut().enumerate() {
-            for effect in pool.poll(now_ms) {
+            pool.suspect_slots = suspect_slots;
+            let due = pool.poll(now_ms);
+            suspect_slots = pool.suspect_slots;
+            for effect in due {
                 match effect {
                     Effect::Ended(reason) => drop(self.ended.insert(number, reason)),
                     Effect::Start(_) => {

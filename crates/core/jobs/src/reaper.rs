@@ -11,12 +11,13 @@ use base::Prng;
 use bytes::Bytes;
 use mvcc::{DeleteRange, KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
-use crate::batch::{self, Batch, GROUPED_MAX, grouped};
+use crate::attempts::{self, End};
+use crate::batch::{self, GROUPED_MAX, grouped};
 use crate::clock::AHEAD_MS_MAX;
 use crate::count::{self, Counts};
 use crate::job;
 use crate::keys::{Entry, Group, LaneKeys, State};
-use crate::queue::expiry;
+use crate::queue::{expiry, shared_claim, status};
 use crate::record::{Damaged, JobRecord, JobState, TaskHistory};
 use crate::task::{self, IdleTask, Run};
 use crate::txn;
@@ -25,10 +26,8 @@ use crate::txn;
 const STOP_MS: u64 = 10_000;
 /// Added to a run's timeout, because its worker normally enforces the timeout and clocks differ.
 const TIMEOUT_GRACE_MS: u64 = 30_000;
-/// Runs examined per round, in each of the [`RUN_READS`].
+/// Claims examined per round, in each of the [`claim_reads`].
 const RUNS: usize = 500;
-/// A scan reads the runs from some task on, and those before it.
-const RUN_READS: usize = 2;
 /// Failed tasks of a queue that one scan reads. Each may have a traceback.
 const RETRIED: usize = 512;
 /// Sessions of a lane.
@@ -120,6 +119,11 @@ fn scan_lane(record: &JobRecord, lane: &LaneKeys, tasks: &Range<u32>, prng: &mut
     let mut reads: Vec<_> = count::ops(lane).take(count_reads(record)).collect();
     reads.push(Op::Range(first(split.clone(), txn::end_of(&running), RUNS)));
     reads.push(Op::Range(first(running, split, RUNS)));
+    if is_queue {
+        let split = lane.shared_claim(prng.next_u64());
+        reads.push(Op::Range(first(split.clone(), txn::end_of(&lane.shared_claims()), RUNS)));
+        reads.push(Op::Range(first(lane.shared_claims(), split, RUNS)));
+    }
     reads.push(Op::Range(RangeRequest { keys_only: true, ..first_of(lane.sessions(), SESSIONS_MAX) }));
     reads.extend(moved.iter().map(|&group| Op::Range(first_of(lane.group(group), moved_max))));
     if record.job.state == JobState::Removing {
@@ -133,12 +137,17 @@ fn count_reads(record: &JobRecord) -> usize {
     if record.job.is_queue() { 0 } else { count::READS }
 }
 
+/// The number of reads that follow them: for each kind of claim, those from some key on, and those before it.
+fn claim_reads(record: &JobRecord) -> usize {
+    if record.job.is_queue() { 4 } else { 2 }
+}
+
 /// Whether the response to a [`scan`] shows a running task.
 #[must_use]
 pub fn has_runs(record: &JobRecord, result: &TxnResult) -> bool {
     result.responses.iter().any(|response| {
         let OpResult::Txn(lane) = &response.result else { return false };
-        task::ranges(lane).skip(count_reads(record)).take(RUN_READS).any(|first| first.is_some())
+        task::ranges(lane).skip(count_reads(record)).take(claim_reads(record)).any(|first| first.is_some())
     })
 }
 
@@ -148,19 +157,48 @@ struct LaneScan {
     /// All zero for a queue.
     counts: Counts,
     runs: Vec<Run>,
+    /// The key of each shared claim, with the runs that it lists.
+    shared: Vec<(Bytes, Vec<Run>)>,
     /// A run that cannot be parsed.
     damaged: Option<Damaged>,
     sessions: BTreeSet<String>,
     /// Tasks to move, or keys to delete.
     rest: Vec<KeyValue>,
+    space: Space,
 }
 
-fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult) -> LaneScan {
+/// Whether the store accepts large writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Space {
+    /// It does.
+    Ample,
+    /// It has just refused one, so each step changes one task, and abridges its error.
+    Short,
+}
+
+impl LaneScan {
+    fn fitted(&self, mut past: TaskHistory) -> TaskHistory {
+        if self.space == Space::Short {
+            past.abridge_error();
+        }
+        past
+    }
+}
+
+fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult, space: Space) -> LaneScan {
     let counts = if record.job.is_queue() { Counts::default() } else { count::read_lane(&result) };
     let mut ranges = txn::ranges(result).skip(count_reads(record)).map(|range| range.kvs);
     let mut runs = Vec::new();
+    let mut shared = Vec::new();
     let mut damaged = None;
-    for kv in ranges.by_ref().take(RUN_READS).flatten() {
+    for kv in ranges.by_ref().take(claim_reads(record)).flatten() {
+        if kv.key.starts_with(&lane.shared_claims()) {
+            match shared_claim::read(&kv) {
+                Ok(listed) => shared.push((kv.key, listed)),
+                Err(error) => damaged = Some(error),
+            }
+            continue;
+        }
         let parsed = if record.job.is_queue() {
             read_queue_run(&lane, &kv)
         } else {
@@ -174,7 +212,7 @@ fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult) -> LaneScan {
     }
     let sessions = ranges.next().unwrap_or_default();
     let sessions = sessions.iter().filter_map(|kv| lane.read_session(&kv.key)).collect();
-    LaneScan { lane, counts, runs, damaged, sessions, rest: ranges.flatten().collect() }
+    LaneScan { lane, counts, runs, shared, damaged, sessions, rest: ranges.flatten().collect(), space }
 }
 
 /// Parses a run of a queue. Producers can write its key, and a step that the store refuses would block the other runs.
@@ -188,6 +226,14 @@ fn read_queue_run(lane: &LaneKeys, kv: &KeyValue) -> Result<Run, Damaged> {
     if is_sound { Ok(run) } else { Err(malformed()) }
 }
 
+fn is_sound_claim(lane: &LaneKeys, kv: &KeyValue) -> bool {
+    if kv.key.starts_with(&lane.shared_claims()) {
+        shared_claim::read(kv).is_ok()
+    } else {
+        read_queue_run(lane, kv).is_ok()
+    }
+}
+
 /// The runs in the response to the [`scan`] of a queue that need a [`repair`].
 #[must_use]
 pub fn malformed_runs(record: &JobRecord, result: &TxnResult) -> Vec<(LaneKeys, KeyValue)> {
@@ -197,9 +243,9 @@ pub fn malformed_runs(record: &JobRecord, result: &TxnResult) -> Vec<(LaneKeys, 
     }
     for (lane, response) in record.lane_keys().into_iter().zip(&result.responses) {
         let OpResult::Txn(scanned) = &response.result else { continue };
-        for outcome in scanned.responses.iter().take(RUN_READS) {
+        for outcome in scanned.responses.iter().take(claim_reads(record)) {
             let OpResult::Range(range) = &outcome.result else { continue };
-            let malformed = range.kvs.iter().filter(|kv| read_queue_run(&lane, kv).is_err());
+            let malformed = range.kvs.iter().filter(|kv| !is_sound_claim(&lane, kv));
             found.extend(malformed.map(|kv| (lane.clone(), kv.clone())));
         }
     }
@@ -211,7 +257,7 @@ pub fn malformed_runs(record: &JobRecord, result: &TxnResult) -> Vec<(LaneKeys, 
 #[must_use]
 pub fn repair(lane: &LaneKeys, malformed: &KeyValue, first: Option<&KeyValue>) -> Txn {
     let key = &malformed.key;
-    let op = match first.filter(|kv| read_queue_run(lane, kv).is_ok()) {
+    let op = match first.filter(|kv| is_sound_claim(lane, kv)) {
         Some(claim) => txn::put(key.clone(), claim.value.clone()),
         None => txn::delete(key.clone()),
     };
@@ -227,11 +273,12 @@ pub fn steps(
     record: &JobRecord,
     jobs: &Jobs,
     result: TxnResult,
+    space: Space,
     now_ms: u64,
     prng: &mut Prng,
 ) -> Result<Vec<Txn>, Damaged> {
     let lanes = record.lane_keys().into_iter().zip(batch::results(result));
-    let lanes: Vec<LaneScan> = lanes.map(|(lane, result)| read(record, lane, result)).collect();
+    let lanes: Vec<LaneScan> = lanes.map(|(lane, result)| read(record, lane, result, space)).collect();
     let is_queue = record.job.is_queue();
     let mut counts = Counts::default();
     for scanned in &lanes {
@@ -268,6 +315,7 @@ pub fn steps(
     };
     match lanes.into_iter().find_map(|scanned| scanned.damaged) {
         Some(damaged) if due.is_empty() => Err(damaged),
+        _ if space == Space::Short => Ok(due.into_iter().flat_map(batch::divided).collect()),
         _ => Ok(due),
     }
 }
@@ -306,24 +354,31 @@ fn begin(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
 
 /// Reclaims the runs that are lost or timed out.
 fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
-    let (lane, rules) = (&scanned.lane, &record.job.rules);
-    let mut parts = Vec::new();
-    for run in &scanned.runs {
+    let timeout_ms = record.job.rules.timeout_ms.saturating_add(TIMEOUT_GRACE_MS);
+    let mut reclaim = |run: &Run| {
         let is_lost = !scanned.sessions.contains(&run.holder.session);
-        let is_late = now_ms.saturating_sub(run.holder.since_ms) >= rules.timeout_ms.saturating_add(TIMEOUT_GRACE_MS);
-        if !is_lost && !is_late {
-            continue;
+        if !is_lost && now_ms.saturating_sub(run.holder.since_ms) < timeout_ms {
+            return None;
         }
-        let mut past = run.holder.past.clone();
-        past.losses = past.losses.saturating_add(1);
-        past.error = if is_lost { task::LOST } else { "no result in time" }.to_owned();
-        let to = task::after_failure(&past, rules.tries, rules.pause_ms, now_ms, prng.next_u64());
-        parts.push(match is_lost {
-            true => task::take_back(lane, run, &to, &past),
-            false => task::put_back(lane, run, &to, &past),
-        });
+        let (to, past) = attempts::after(&record.job, &run.holder.past, &End::Lost, now_ms, prng.next_u64());
+        Some(match is_lost {
+            true => task::take_back(&scanned.lane, run, &to, &past),
+            false => {
+                task::put_back(&scanned.lane, run, &to, &TaskHistory { error: "no result in time".into(), ..past })
+            }
+        })
+    };
+    let mut requests = batch::requests(scanned.runs.iter().filter_map(&mut reclaim).collect());
+    for (key, runs) in &scanned.shared {
+        let Some(mut parts) = runs.iter().map(&mut reclaim).collect::<Option<Vec<Txn>>>() else { continue };
+        let mut close = txn::always(vec![txn::delete(key.clone())]);
+        // If this guard fails, so do those of the runs.
+        let lost = runs.first().map(|run| &run.holder.session).filter(|session| !scanned.sessions.contains(*session));
+        close.compares.extend(lost.map(|session| txn::is_absent(scanned.lane.session(session))));
+        parts.push(close);
+        requests.push(txn::always(parts.into_iter().map(Op::Txn).collect()));
     }
-    batches(parts)
+    requests
 }
 
 /// Reclaims the running tasks of a cancelled job from workers that are lost or do not stop.
@@ -336,26 +391,11 @@ fn cancelled_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mu
     }
     let lane = &scanned.lane;
     let part = |run: &Run| {
-        let mut part = task::put_back(lane, run, &State::Cancelled, &run.holder.past);
+        let mut part = task::put_back(lane, run, &State::Cancelled, &scanned.fitted(run.holder.past.clone()));
         part.compares.push(txn::is_absent(lane.open()));
         part
     };
-    batches(scanned.runs.iter().map(part).collect())
-}
-
-fn batches(parts: Vec<Txn>) -> Vec<Txn> {
-    let mut requests = Vec::new();
-    let mut batch = Batch::default();
-    for part in parts {
-        if let Err(part) = batch.add(part) {
-            requests.push(std::mem::take(&mut batch).into_txn());
-            batch.add(part).expect("an empty batch accepts any part");
-        }
-    }
-    if !batch.is_empty() {
-        requests.push(batch.into_txn());
-    }
-    requests
+    batch::requests(scanned.runs.iter().map(part).collect())
 }
 
 /// Moves idle tasks in bulk, provided that the job has not changed since it was read.
@@ -363,17 +403,13 @@ fn moves(record: &JobRecord, lanes: &[LaneScan], to: &dyn Fn(&TaskHistory) -> St
     let is_unchanged = txn::is_changed_at(crate::keys::job(&record.name), record.changed);
     let request = |parts: &[Txn]| Txn { compares: vec![is_unchanged.clone()], ..grouped(parts.to_vec()) };
     let mut requests = Vec::new();
-    for LaneScan { lane, rest, .. } in lanes {
+    for scanned @ LaneScan { lane, rest, .. } in lanes {
         let mut parts = Vec::new();
         for kv in rest {
             let Some(idle) = IdleTask::read(lane, kv)? else { continue };
             let to = to(&idle.past);
-            // A retry resets the attempt counters.
-            let past = match to {
-                State::Ready { .. } => TaskHistory { errors: 0, losses: 0, ..idle.past.clone() },
-                _ => idle.past.clone(),
-            };
-            parts.push(task::shift(lane, &idle, &to, &past));
+            let past = if to == State::Cancelled { idle.past.clone() } else { idle.past.retried() };
+            parts.push(task::shift(lane, &idle, &to, &scanned.fitted(past)));
         }
         // A part has three keys, and a value that may include a long error.
         let part_bytes = rest.iter().map(|kv| 3 * kv.key.len() + kv.value.len()).max().unwrap_or(1);
@@ -387,14 +423,11 @@ fn moves(record: &JobRecord, lanes: &[LaneScan], to: &dyn Fn(&TaskHistory) -> St
 fn requeue(record: &JobRecord, scanned: &LaneScan, now_ms: u64) -> Vec<Txn> {
     let lane = &scanned.lane;
     let part = |kv: &KeyValue| match IdleTask::read_queued(lane, kv) {
-        Some(idle) => {
-            let past = TaskHistory { errors: 0, losses: 0, ..idle.past.at(now_ms) };
-            task::shift(lane, &idle, &State::Ready { priority: 0 }, &past)
-        }
+        Some(idle) => status::retry(lane, &IdleTask { past: scanned.fitted(idle.past.clone()), ..idle }, now_ms),
         // This key names no task, and would keep the queue closed.
         None => expiry::delete(lane, kv),
     };
-    let mut requests = batches(scanned.rest.iter().map(part).collect());
+    let mut requests = batch::requests(scanned.rest.iter().map(part).collect());
     for request in &mut requests {
         request.compares.push(txn::is_changed_at(crate::keys::job(&record.name), record.changed));
     }

@@ -128,6 +128,9 @@ pub struct Job {
     /// The time between its creation and its deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_ms: Option<u64>,
+    /// An earlier job of this name has run, so the names of its tasks include its create revision.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub has_used_name: bool,
     /// The schedule that made it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
@@ -161,6 +164,7 @@ impl Job {
             retries_cancelled: false,
             stays_paused: false,
             has_begun: false,
+            has_used_name: false,
             schedule: None,
             report: None,
         }
@@ -217,14 +221,11 @@ impl Task {
         with_body(&TaskHead { target: self.target.clone() }, &self.payload)
     }
 
-    /// Decodes a task, taking key and priority from `past`.
+    /// Decodes the task of a job, taking key and priority from `past`.
     ///
     /// # Errors
     /// The value is malformed.
     pub fn decode(kv: &KeyValue, past: &TaskHistory) -> Result<Self, Damaged> {
-        if past.queued.is_some() {
-            return Ok(Self { payload: kv.value.clone(), ..Self::default() });
-        }
         let (head, payload) = split_body::<TaskHead>(kv)?;
         Ok(Self { payload, target: head.target, key: past.key.clone(), priority: past.priority })
     }
@@ -240,7 +241,16 @@ pub struct TaskHistory {
     /// Runs whose worker was lost.
     #[serde(skip_serializing_if = "is_zero")]
     pub losses: u32,
-    /// The last of these errors.
+    /// Whether the last run was lost. It may have crashed its worker.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub was_lost: bool,
+    /// Runs whose conditions did not hold.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub conflicts: u32,
+    /// Since when all its runs have ended that way, or 0.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub conflicting_since_ms: u64,
+    /// The error of the last run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
     /// The key that limits its concurrency.
@@ -307,12 +317,15 @@ pub struct Slots {
 }
 
 /// The worker that holds a task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Holder {
     /// The worker's session.
     pub session: String,
     /// When it began, in milliseconds since 1970.
     pub since_ms: u64,
+    /// The token of a run that began in a shared claim. That of any other is the create revision of its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<i64>,
     /// The slots that it holds.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub slots: Slots,
@@ -340,7 +353,7 @@ fn is_queue_tasks(tasks: &u32) -> bool {
     *tasks == QUEUE_TASKS
 }
 
-fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -433,8 +446,7 @@ mod tests {
     #[test]
     fn values_are_small_and_part_of_the_format() {
         assert_eq!(encode(&TaskHistory::default()), "{}");
-        let holder =
-            Holder { session: "7f".into(), since_ms: 5, slots: Slots::default(), past: TaskHistory::default() };
+        let holder = Holder { session: "7f".into(), since_ms: 5, ..Holder::default() };
         assert_eq!(encode(&holder), r#"{"session":"7f","since_ms":5}"#);
         assert_eq!(with_body(&Committed { token: 7, tries: 0 }, b"ok"), "{\"token\":7}\nok");
     }

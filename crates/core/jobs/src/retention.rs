@@ -252,6 +252,8 @@ impl Retention {
 /// How long a job may stay in its state before it is removed.
 fn retention_ms(job: &Job) -> Option<u64> {
     match job.state {
+        // No timer deletes work that is not done, unless a schedule has another copy of the tasks.
+        JobState::Ended if job.schedule.is_none() && job.report.is_some_and(|report| report.failed > 0) => None,
         JobState::Ended => Some(job.rules.keep_ms),
         JobState::Loading if job.schedule.is_none() => Some(LOADING_MS_MAX),
         _ => None,

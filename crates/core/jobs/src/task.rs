@@ -2,28 +2,26 @@
 //!
 //! Invariant: one transaction compares and deletes the key of the old state and writes that of the new state. So a task
 //! is in exactly one state at every revision, and only one of two concurrent transitions succeeds. A result is written
-//! only if the run's token, the create revision of `r/I`, still matches. The same step deletes that key, so a result
-//! counts once.
+//! only if the run's [`Claim`] still holds. The same step ends the claim, so a result counts once.
 
 use base::Revision;
 use base::planted::{Defect, planted};
 use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
+use crate::changes::Changes;
 use crate::keys::{Entry, Group, LaneKeys, Repeated, State};
+use crate::queue::compact::{self, Compact};
 use crate::record::{
-    Committed, Damaged, Holder, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body, with_body,
+    Committed, Damaged, Holder, JobRecord, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body,
+    with_body,
 };
 use crate::txn;
 
-/// Maximum changes, and maximum conditions, that a task may commit with its result.
-pub const CHANGES_MAX: usize = 60;
 /// Maximum size of a result.
 pub const RESULT_BYTES_MAX: usize = 1_000_000;
-/// Error texts are truncated to this size.
-const ERROR_BYTES_MAX: usize = 4096;
-/// Their size as JSON. The 512 values of a queue's scan must fit into the smallest limit on a response, 4 MiB.
-const ESCAPED_ERROR_BYTES_MAX: usize = 6144;
+/// The most conditions of which the one is named that has failed. That repeats each of them in the request.
+const NAMED_CONDITIONS_MAX: usize = 60;
 
 /// A task that no worker holds, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +34,8 @@ pub struct IdleTask {
     pub changed: Revision,
     /// Its earlier runs.
     pub past: TaskHistory,
+    /// Whether it is a [compact](crate::queue::compact) task that has had no step since its addition.
+    pub is_as_added: bool,
 }
 
 impl IdleTask {
@@ -51,16 +51,20 @@ impl IdleTask {
         if matches!(state, State::Running | State::Committed) {
             return Ok(None);
         }
-        Ok(Some(Self { index, state, changed: kv.mod_revision, past: decode(kv)? }))
+        Ok(Some(Self { index, state, changed: kv.mod_revision, past: decode(kv)?, is_as_added: false }))
     }
 
     /// The key suffices to run the task, so a damaged value only becomes its last error.
     pub(crate) fn read_queued(lane: &LaneKeys, kv: &KeyValue) -> Option<Self> {
         let (group, position, id) = lane.read_queued(&kv.key)?;
+        if kv.value.is_empty() {
+            let idle = Self::queued(group, Queued { id, position }, kv.mod_revision, TaskHistory::default())?;
+            return Some(Self { is_as_added: true, ..idle });
+        }
         let mut past = decode::<TaskHistory>(kv)
             .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
         // The error may quote the whole value, and a claim that is too large would stop every worker of the queue.
-        past.error = shortened(&past.error);
+        past.bound_error();
         Self::queued(group, Queued { id, position }, kv.mod_revision, past)
     }
 
@@ -74,7 +78,8 @@ impl IdleTask {
             Group::Blocked | Group::Running | Group::Committed => return None,
         };
         let index = crate::keys::number_of(&queued.id);
-        Some(Self { index, state, changed, past: TaskHistory { key: None, priority: 0, queued: Some(queued), ..past } })
+        let past = TaskHistory { key: None, priority: 0, queued: Some(queued), ..past };
+        Some(Self { index, state, changed, past, is_as_added: false })
     }
 
     /// The key of its state.
@@ -86,13 +91,44 @@ impl IdleTask {
         }
     }
 
-    fn read_task(&self, lane: &LaneKeys) -> Op {
-        txn::get(self.past.id().map_or_else(|| lane.task(self.index), |id| lane.payload(id)))
+    /// Reads the keys that may have the task as it was submitted.
+    fn read_task(&self, lane: &LaneKeys) -> Vec<Op> {
+        match self.past.id() {
+            Some(id) => vec![txn::get(lane.payload(id)), txn::get(lane.compact(id))],
+            None => vec![txn::get(lane.task(self.index))],
+        }
+    }
+
+    /// Parses the response to a step that ends with [`Self::read_task`].
+    fn decode_task(&self, result: &TxnResult) -> Result<Task, Damaged> {
+        let found: Vec<_> = ranges(result).collect();
+        let payload = match (self.past.id(), &found[..]) {
+            (None, [.., Some(task)]) => return Task::decode(task, &self.past),
+            (Some(_), [.., Some(general), _]) => general.value.clone(),
+            (Some(_), [.., Some(compact)]) => Compact::read(compact)?.payload,
+            _ => return Err(missing(self)),
+        };
+        Ok(Task { payload, ..Task::default() })
     }
 
     fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
         txn::is_changed_at(self.key(lane), self.changed)
     }
+}
+
+/// What shows in the store that a run holds its task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claim {
+    /// The key `r/I`.
+    Own {
+        /// The create revision of that key.
+        created: Revision,
+    },
+    /// The keys of a compact task have not changed since its addition. An adoption gives the run a key of its own.
+    Shared {
+        /// The revision of the addition.
+        added: Revision,
+    },
 }
 
 /// One run of a task: what its worker holds.
@@ -102,6 +138,8 @@ pub struct Run {
     pub index: u32,
     /// The fencing token, which increases with every run of this task.
     pub token: Revision,
+    /// How it holds its task.
+    pub claim: Claim,
     /// When the holder was written. Each adoption changes this, and keeps the token.
     pub changed: Revision,
     /// As stored.
@@ -116,25 +154,30 @@ impl Run {
     /// # Errors
     /// The value is malformed.
     pub fn read(index: u32, kv: &KeyValue) -> Result<Self, Damaged> {
+        let holder: Holder = decode(kv)?;
+        let created = kv.create_revision;
+        let token = holder.token.map_or(created, Revision);
         Ok(Self {
             index,
-            token: kv.create_revision,
+            token,
+            claim: Claim::Own { created },
             changed: kv.mod_revision,
-            holder: decode(kv)?,
+            holder,
             task: Task::default(),
         })
     }
 
-    /// The key that exists as long as the task is held.
+    /// The key of its own claim.
     #[must_use]
     pub fn key(&self, lane: &LaneKeys) -> Bytes {
         lane.state(&State::Running, self.index)
     }
 
-    /// The name of its task, which is the same in every run.
+    /// The name of its task, which is the same in every run, and differs from those of earlier jobs.
     #[must_use]
-    pub fn name(&self, job: &str) -> String {
-        format!("{job}/{}", label(self.index, &self.holder.past))
+    pub fn name(&self, record: &JobRecord) -> String {
+        let name = [&record.name, "/", &label(self.index, &self.holder.past)].concat();
+        if record.job.has_used_name { format!("{name}.{}", record.created) } else { name }
     }
 
     /// The key that its commit creates.
@@ -145,16 +188,23 @@ impl Run {
         }
     }
 
-    fn is_held(&self, lane: &LaneKeys) -> Compare {
-        txn::is_created_at(self.key(lane), self.token)
+    fn is_held(&self, lane: &LaneKeys) -> Vec<Compare> {
+        match self.claim {
+            Claim::Own { created } => vec![txn::is_created_at(self.key(lane), created)],
+            Claim::Shared { added } => compact::is_as_added(lane, self.holder.past.id().unwrap_or_default(), added),
+        }
     }
 
-    fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
-        txn::is_changed_at(self.key(lane), self.changed)
+    /// No pool has adopted it since it was read. For a shared claim, [`Self::is_held`] shows that.
+    fn is_unchanged(&self, lane: &LaneKeys) -> Option<Compare> {
+        matches!(self.claim, Claim::Own { .. }).then(|| txn::is_changed_at(self.key(lane), self.changed))
     }
 
     /// Deletes the running state and releases its slots.
     fn leave(&self, lane: &LaneKeys) -> Vec<Op> {
+        if matches!(self.claim, Claim::Shared { .. }) {
+            return Vec::new();
+        }
         let Slots { job, key } = self.holder.slots;
         let mut ops = vec![txn::delete(self.key(lane))];
         ops.extend(job.map(|number| txn::delete(lane.job_slot(number))));
@@ -182,7 +232,8 @@ pub fn may_claim(lane: &LaneKeys, session: &str) -> [Compare; 2] {
 pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
     let mut txn = claim(lane, idle, holder);
     txn.compares.extend(may_claim(lane, &holder.session));
-    txn.failure = vec![txn::get(lane.state(&State::Running, idle.index)), idle.read_task(lane)];
+    txn.failure = vec![txn::get(lane.state(&State::Running, idle.index))];
+    txn.failure.extend(idle.read_task(lane));
     txn
 }
 
@@ -203,7 +254,7 @@ pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
         compares.push(txn::is_absent(slot.clone()));
         success.push(txn::put(slot, Bytes::from(name.clone())));
     }
-    success.push(idle.read_task(lane));
+    success.extend(idle.read_task(lane));
     Txn { compares, success, failure: Vec::new() }
 }
 
@@ -218,14 +269,13 @@ pub fn claimed(
     result: &TxnResult,
 ) -> Result<Option<Run>, Damaged> {
     let Some(mut run) = claimed_run(idle, holder, revision, result)? else { return Ok(None) };
-    let Some(stored) = ranges(result).last().flatten() else {
-        return Err(Damaged {
-            key: format!("task {}", label(idle.index, &idle.past)),
-            reason: "it is missing".to_owned(),
-        });
-    };
-    run.task = Task::decode(stored, &idle.past)?;
+    run.task = idle.decode_task(result)?;
     Ok(Some(run))
+}
+
+/// The error for a task that has a state, but no payload.
+pub(crate) fn missing(idle: &IdleTask) -> Damaged {
+    Damaged { key: format!("task {}", label(idle.index, &idle.past)), reason: "it is missing".to_owned() }
 }
 
 /// Like [`claimed`], without the task itself.
@@ -236,12 +286,21 @@ pub(crate) fn claimed_run(
     result: &TxnResult,
 ) -> Result<Option<Run>, Damaged> {
     if result.succeeded {
-        let holder = holder.clone();
-        return Ok(Some(Run { index: idle.index, token: revision, changed: revision, holder, task: Task::default() }));
+        return Ok(Some(Run {
+            index: idle.index,
+            token: revision,
+            claim: Claim::Own { created: revision },
+            changed: revision,
+            holder: holder.clone(),
+            task: Task::default(),
+        }));
     }
     let stored = ranges(result).next().flatten().map(|running| Run::read(idle.index, running)).transpose()?;
     // The same session and time mean that this very claim succeeded, and only its response was lost.
-    Ok(stored.filter(|run| run.holder == *holder))
+    let is_this_claim = |it: &Holder| {
+        it.session == holder.session && it.since_ms == holder.since_ms && it.past.queued == holder.past.queued
+    };
+    Ok(stored.filter(|run| is_this_claim(&run.holder)))
 }
 
 /// How users know a task within its job: by its ID, or else by its number.
@@ -257,83 +316,58 @@ pub(crate) fn ranges(result: &TxnResult) -> impl Iterator<Item = Option<&KeyValu
     })
 }
 
-/// What a task changes besides its own state, and under which conditions.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Changes {
-    /// All must hold, or nothing is written.
-    pub conditions: Vec<Compare>,
-    /// Puts and deletes of the user's keys. The steps that add tasks to queues are appended after the check.
-    pub ops: Vec<Op>,
-}
-
-impl Changes {
-    /// Checks that the changes may be committed with a result.
-    ///
-    /// # Errors
-    /// There are too many, or one is invalid or touches the keys of jobs.
-    pub fn check(&self) -> Result<(), String> {
-        if self.ops.len().max(self.conditions.len()) > CHANGES_MAX {
-            return Err(format!(
-                "a task may change {CHANGES_MAX} keys at most, under at most {CHANGES_MAX} conditions"
-            ));
-        }
-        for op in &self.ops {
-            let (key, end) = match op {
-                Op::Put(put) => (&put.key, Bytes::new()),
-                Op::DeleteRange(delete) => (&delete.key, delete.range_end.clone()),
-                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => {
-                    return Err("the changes of a task are puts and deletes, nothing else".to_owned());
-                }
-            };
-            let root = Bytes::from_static(crate::keys::ROOT.as_bytes());
-            let is_inside = key.starts_with(&root);
-            let is_around = !end.is_empty() && *key < txn::end_of(&root) && (end > root || end == [0][..]);
-            if is_inside || is_around {
-                return Err(format!("a task must not change keys below {}", crate::keys::ROOT));
-            }
-        }
-        let alone = mvcc::Command::Txn(Txn {
-            compares: self.conditions.clone(),
-            success: self.ops.clone(),
-            failure: Vec::new(),
-        });
-        alone.validate(&mvcc::Limits::default()).map_err(|reject| reject.to_string())
-    }
-}
-
 /// Writes the result of a run, and its changes: `r` becomes `c`.
 #[must_use]
 pub fn commit(lane: &LaneKeys, run: &Run, result: &[u8], changes: &Changes) -> Txn {
     let committed = run.committed_key(lane);
     let head = Committed { token: run.token.0, tries: run.holder.past.tries() };
     let mut ops = run.leave(lane);
-    let mut compares = vec![run.is_held(lane)];
-    if let Some(id) = run.holder.past.id() {
-        let status = Status { state: Group::Committed, past: run.holder.past.at(run.token.0.unsigned_abs()) };
-        ops.push(txn::put(committed.clone(), with_body(&head, &[])));
-        ops.push(txn::put(lane.status(id), with_body(&status, result)));
-        // Adding its own ID has no effect, but the store would refuse two puts of the status.
-        let is_new = txn::is_absent(lane.payload(id));
-        let adds_itself = |op: &Op| matches!(op, Op::Txn(addition) if addition.compares.contains(&is_new));
-        ops.extend(changes.ops.iter().filter(|op| !adds_itself(op)).cloned());
-        if planted(Defect::CommitWithoutToken) {
-            compares.clear();
+    match run.holder.past.id() {
+        Some(id) => {
+            let status = Status { state: Group::Committed, past: run.holder.past.at(run.token.0.unsigned_abs()) };
+            ops.push(txn::put(committed, with_body(&head, &[])));
+            ops.push(txn::put(lane.status(id), with_body(&status, result)));
         }
-    } else {
-        ops.push(txn::put(committed.clone(), with_body(&head, result)));
-        ops.extend(changes.ops.iter().cloned());
+        None => ops.push(txn::put(committed, with_body(&head, result))),
     }
+    Txn { failure: read_outcome(lane, run), ..with_changes(lane, run, ops, changes) }
+}
+
+/// Runs `ops` and the changes, if the run holds its task and the conditions hold.
+pub(crate) fn with_changes(lane: &LaneKeys, run: &Run, mut ops: Vec<Op>, changes: &Changes) -> Txn {
+    ops.extend(changes.ops.iter().cloned());
     ops.extend(run.next_in_line(lane));
-    let success = if changes.conditions.is_empty() {
+    let conditions = &changes.conditions;
+    let success = if conditions.is_empty() {
         ops
     } else {
         // These show which of several conditions has failed.
         let alone = |condition: &Compare| Op::Txn(Txn { compares: vec![condition.clone()], ..Txn::default() });
-        let failure =
-            if changes.conditions.len() > 1 { changes.conditions.iter().map(alone).collect() } else { Vec::new() };
-        vec![Op::Txn(Txn { compares: changes.conditions.clone(), success: ops, failure })]
+        let is_named = (2..=NAMED_CONDITIONS_MAX).contains(&conditions.len());
+        let failure = if is_named { conditions.iter().map(alone).collect() } else { Vec::new() };
+        vec![Op::Txn(Txn { compares: conditions.clone(), success: ops, failure })]
     };
-    Txn { compares, success, failure: vec![txn::get(committed)] }
+    let is_unguarded = planted(Defect::CommitWithoutToken) && lane.is_queue();
+    Txn { compares: if is_unguarded { Vec::new() } else { run.is_held(lane) }, success, failure: Vec::new() }
+}
+
+/// Reads what has become of a run whose claim no longer holds, for [`is_committed`] and [`stored_run`].
+pub(crate) fn read_outcome(lane: &LaneKeys, run: &Run) -> Vec<Op> {
+    let mut reads = vec![txn::get(run.committed_key(lane))];
+    if let (Claim::Shared { .. }, Some(id)) = (run.claim, run.holder.past.id()) {
+        reads.extend([txn::get(lane.compact(id)), txn::get(run.key(lane))]);
+    }
+    reads
+}
+
+/// Whether a response with [`read_outcome`] shows a result with the run's token.
+pub(crate) fn is_committed(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<bool, Damaged> {
+    let find = |key: Bytes| ranges(result).flatten().find(|kv| kv.key == key);
+    if let Some(stored) = find(run.committed_key(lane)) {
+        return Ok(split_body::<Committed>(stored)?.0.token == run.token.0);
+    }
+    let task = run.holder.past.id().and_then(|id| find(lane.compact(id))).map(Compact::read).transpose()?;
+    Ok(task.is_some_and(|task| task.state == Group::Committed && task.position == run.token.0.unsigned_abs()))
 }
 
 /// The outcome of a report.
@@ -343,7 +377,9 @@ pub enum Outcome {
     Done(Option<IdleTask>),
     /// The task is no longer this worker's; nothing was written.
     Lost,
-    /// A condition did not hold, or a change is not allowed; the result was not written.
+    /// A condition did not hold; the result was not written.
+    Conflict,
+    /// A change is not allowed; the result was not written.
     Refused,
 }
 
@@ -354,18 +390,16 @@ pub enum Outcome {
 pub fn committed(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<Outcome, Damaged> {
     if !result.succeeded {
         // If the stored result has this token, an earlier attempt wrote it and its response was lost.
-        let Some(Some(stored)) = ranges(result).next() else { return Ok(Outcome::Lost) };
-        let (head, _) = split_body::<Committed>(stored)?;
-        return Ok(if head.token == run.token.0 { Outcome::Done(None) } else { Outcome::Lost });
+        return Ok(if is_committed(lane, run, result)? { Outcome::Done(None) } else { Outcome::Lost });
     }
     match result.responses.first().map(|response| &response.result) {
-        Some(OpResult::Txn(inner)) if !inner.succeeded => Ok(Outcome::Refused),
+        Some(OpResult::Txn(inner)) if !inner.succeeded => Ok(Outcome::Conflict),
         Some(OpResult::Txn(inner)) => next_in_line(lane, inner).map(Outcome::Done),
         _ => next_in_line(lane, result).map(Outcome::Done),
     }
 }
 
-/// The error of a run whose [`commit`] has the outcome [`Outcome::Refused`].
+/// The error of a run whose [`commit`] has the outcome [`Outcome::Conflict`].
 #[must_use]
 pub fn conflict(changes: &Changes, result: &TxnResult) -> String {
     let checks = match result.responses.first().map(|response| &response.result) {
@@ -373,7 +407,8 @@ pub fn conflict(changes: &Changes, result: &TxnResult) -> String {
         _ => &[],
     };
     let failed = checks.iter().position(|check| matches!(&check.result, OpResult::Txn(alone) if !alone.succeeded));
-    let subject = match changes.conditions.get(failed.unwrap_or(0)) {
+    let only = (changes.conditions.len() == 1).then_some(0);
+    let subject = match failed.or(only).and_then(|at| changes.conditions.get(at)) {
         Some(Compare { key, range_end, .. }) if range_end.is_empty() => format!("the key {}", key.escape_ascii()),
         Some(Compare { key, range_end, .. }) => {
             format!("a key from {} to {}", key.escape_ascii(), range_end.escape_ascii())
@@ -399,12 +434,12 @@ pub fn put_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> T
     } else {
         success.extend(enter(lane, run.index, to, &past.at(run.token.0.unsigned_abs())));
     }
-    if matches!(to, State::Delayed { .. }) && past.queued.is_none() {
+    if matches!(to, State::Delayed { .. }) && past.queued.is_none() && past.tries() > run.holder.past.tries() {
         let reason = if past.losses > run.holder.past.losses { Repeated::AfterLoss } else { Repeated::AfterError };
         success.push(txn::put(lane.repeated(reason, run.index, run.token), Bytes::new()));
     }
     success.extend(run.next_in_line(lane));
-    Txn { compares: vec![run.is_held(lane)], success, failure: Vec::new() }
+    Txn { compares: run.is_held(lane), success, failure: Vec::new() }
 }
 
 /// Writes the state of a task that becomes idle. In a queue, it takes the position in `past`, unless it is delayed.
@@ -434,7 +469,7 @@ pub fn was_put_back(lane: &LaneKeys, result: &TxnResult) -> Result<Outcome, Dama
 #[must_use]
 pub fn take_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
     let mut txn = put_back(lane, run, to, past);
-    txn.compares.push(run.is_unchanged(lane));
+    txn.compares.extend(run.is_unchanged(lane));
     txn.compares.push(txn::is_absent(lane.session(&run.holder.session)));
     txn
 }
@@ -443,7 +478,7 @@ pub fn take_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> 
 #[must_use]
 pub fn abandon(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
     let mut txn = put_back(lane, run, to, past);
-    txn.compares.push(run.is_unchanged(lane));
+    txn.compares.extend(run.is_unchanged(lane));
     txn.failure.push(txn::get(run.key(lane)));
     txn
 }
@@ -452,16 +487,22 @@ pub fn abandon(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Tx
 /// [`has_session`].
 #[must_use]
 pub fn adopt(lane: &LaneKeys, run: &Run, session: &str) -> Txn {
-    let holder = Holder { session: session.to_owned(), ..run.holder.clone() };
-    let mut compares = vec![run.is_held(lane), txn::exists(lane.session(session))];
+    let mut holder = Holder { session: session.to_owned(), ..run.holder.clone() };
+    let mut compares = run.is_held(lane);
+    compares.push(txn::exists(lane.session(session)));
     if !planted(Defect::StaleAdoption) {
-        compares.push(run.is_unchanged(lane));
+        compares.extend(run.is_unchanged(lane));
     }
-    Txn {
-        compares,
-        success: vec![txn::put(run.key(lane), encode(&holder))],
-        failure: vec![txn::get(lane.session(session)), txn::get(run.key(lane))],
+    let mut success = Vec::new();
+    if let (Claim::Shared { .. }, Some(id)) = (run.claim, run.holder.past.id()) {
+        // Another task may have the same number.
+        compares.push(txn::is_absent(run.key(lane)));
+        holder.token = Some(run.token.0);
+        let status = Status { state: Group::Ready, past: run.holder.past.clone() };
+        success.push(txn::put(lane.status(id), with_body(&status, &[])));
     }
+    success.push(txn::put(run.key(lane), encode(&holder)));
+    Txn { compares, success, failure: vec![txn::get(lane.session(session)), txn::get(run.key(lane))] }
 }
 
 /// Whether the session of a failed [`adopt`] still exists.
@@ -470,13 +511,18 @@ pub fn has_session(result: &TxnResult) -> bool {
     ranges(result).next().flatten().is_some()
 }
 
-/// The run as a failed [`adopt`] or [`abandon`] has read it, or `None` if it has ended.
+/// The run as a failed step has read it, or `None` if it has no key of its own, as after its end.
 ///
 /// # Errors
 /// The value is malformed.
-pub fn stored_run(run: &Run, result: &TxnResult) -> Result<Option<Run>, Damaged> {
-    let stored = ranges(result).last().flatten().filter(|kv| kv.create_revision == run.token);
-    stored.map(|kv| Run::read(run.index, kv)).transpose()
+pub fn stored_run(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<Option<Run>, Damaged> {
+    Ok(run_with_number(lane, run, result)?.filter(|stored| stored.token == run.token))
+}
+
+/// Whichever run with the same number a failed step has read.
+pub(crate) fn run_with_number(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<Option<Run>, Damaged> {
+    let key = run.key(lane);
+    ranges(result).flatten().find(|kv| kv.key == key).map(|kv| Run::read(run.index, kv)).transpose()
 }
 
 /// Changes the state of an idle task.
@@ -491,78 +537,4 @@ pub fn shift(lane: &LaneKeys, idle: &IdleTask, to: &State, past: &TaskHistory) -
 #[must_use]
 pub fn set_aside(lane: &LaneKeys, idle: &IdleTask, key: &str) -> Txn {
     shift(lane, idle, &State::Blocked { key: key.to_owned(), priority: idle.past.priority }, &idle.past)
-}
-
-/// Truncates an error text at a character boundary.
-pub(crate) fn shortened(error: &str) -> String {
-    let mut kept = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
-    while encode(&kept).len() > ESCAPED_ERROR_BYTES_MAX {
-        kept = &kept[..kept.floor_char_boundary(kept.len() / 2)];
-    }
-    kept.to_owned()
-}
-
-/// The error of a run whose worker is gone.
-pub const LOST: &str = "its worker was lost; it may have run";
-
-/// The state after a failed or lost run: delayed for a retry, or failed.
-#[must_use]
-pub fn after_failure(past: &TaskHistory, tries: u32, pause_ms: u64, now_ms: u64, random: u64) -> State {
-    if past.tries() >= tries {
-        return State::Failed;
-    }
-    let doublings = past.tries().saturating_sub(1).min(20);
-    let pause = pause_ms.saturating_mul(1 << doublings).min(PAUSE_MS_MAX.max(pause_ms));
-    // Half of the backoff is jitter, so that tasks that failed together are not retried together.
-    State::Delayed { until_ms: now_ms + pause / 2 + random % (pause / 2 + 1) }
-}
-
-/// The maximum backoff, unless the initial one is longer.
-pub(crate) const PAUSE_MS_MAX: u64 = 5 * 60 * 1000;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_is_bounded_also_as_json() {
-        assert_eq!(shortened(&"  File \"a.py\", line 1\n".repeat(500)).len(), ERROR_BYTES_MAX);
-        assert!(encode(&shortened(&"\0é".repeat(5000))).len() <= ESCAPED_ERROR_BYTES_MAX);
-    }
-
-    #[test]
-    fn the_retry_backoff_doubles_and_attempts_are_bounded() {
-        let past = |errors| TaskHistory { errors, ..TaskHistory::default() };
-        let until = |errors, random| match after_failure(&past(errors), 100, 1000, 0, random) {
-            State::Delayed { until_ms } => until_ms,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!((until(1, 0), until(1, 500)), (500, 1000));
-        assert_eq!((until(2, 0), until(3, 0)), (1000, 2000));
-        assert_eq!((until(40, 0), until(99, PAUSE_MS_MAX / 2)), (PAUSE_MS_MAX / 2, PAUSE_MS_MAX));
-        assert_eq!(after_failure(&past(5), 5, 1000, 0, 0), State::Failed);
-        assert_eq!(after_failure(&TaskHistory { losses: 1, ..past(0) }, 1, 1000, 0, 0), State::Failed);
-    }
-
-    #[test]
-    fn changes_to_job_keys_duplicates_and_oversized_lists_are_refused() {
-        let changes = |ops| Changes { conditions: Vec::new(), ops };
-        let delete = |key: &'static str, range_end: &'static [u8]| {
-            Op::DeleteRange(mvcc::DeleteRange { key: key.into(), range_end: range_end.into(), prev_kv: false })
-        };
-        assert_eq!(changes(vec![txn::put("m/1".into(), "2".into()), delete("a", b"b")]).check(), Ok(()));
-        for wrong in [
-            txn::put("sinew-jobs/-/job/a".into(), "2".into()),
-            delete("a", b"z"),
-            delete("a", &[0]),
-            delete("sinew-jobs/0", b""),
-            txn::get("a".into()),
-            txn::put("".into(), "".into()),
-        ] {
-            assert!(changes(vec![wrong.clone()]).check().is_err(), "{wrong:?}");
-        }
-        let twice = vec![txn::put("a".into(), "1".into()), txn::put("a".into(), "2".into())];
-        assert!(changes(twice).check().is_err());
-        assert!(changes(vec![txn::put("a".into(), "1".into()); CHANGES_MAX + 1]).check().is_err());
-    }
 }

@@ -66,6 +66,11 @@ pub fn delete(key: Bytes) -> Op {
     Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() })
 }
 
+/// Deletes all keys with a prefix.
+pub(crate) fn delete_prefix(prefix: Bytes) -> Op {
+    Op::DeleteRange(DeleteRange { range_end: end_of(&prefix), key: prefix, prev_kv: false })
+}
+
 /// Reads a key.
 #[must_use]
 pub fn get(key: Bytes) -> Op {
@@ -93,7 +98,7 @@ pub fn uncounted(key: Bytes, range_end: Bytes, limit: usize) -> RangeRequest {
 }
 
 /// The results of the reads in a response, in order.
-pub(crate) fn ranges(result: TxnResult) -> impl Iterator<Item = RangeResult> {
+pub fn ranges(result: TxnResult) -> impl Iterator<Item = RangeResult> {
     result.responses.into_iter().filter_map(|response| match response.result {
         OpResult::Range(range) => Some(range),
         OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,

@@ -15,6 +15,8 @@
 mod effect;
 mod responses;
 mod scan;
+mod shared_claims;
+mod suspects;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,13 +24,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use base::{Prng, Revision};
 use bytes::Bytes;
 
-pub use self::effect::{Effect, End, StopReason, StoreResponse};
+pub use self::effect::{Effect, StopReason, StoreResponse};
 use self::scan::Scan;
+use self::shared_claims::SharedClaims;
+use self::suspects::Suspects;
+use crate::attempts::End;
 use crate::candidates::{SlotUsage, WINDOW};
 use crate::keys::LaneKeys;
+use crate::queue::shared_claim::SharedClaim;
 use crate::queue::window::{self, Window};
-use crate::record::{Holder, JobRecord};
-use crate::task::{IdleTask, Run};
+use crate::record::{Holder, JobRecord, JobState};
+use crate::task::{Claim, IdleTask, Outcome, Run};
 
 /// The advice for a worker whose request was denied.
 pub const PERMISSIONS: &str = "a worker needs read and write permission on sinew-jobs/";
@@ -43,10 +49,15 @@ const CHECK_MS: u64 = 1000;
 const SESSION_IDLE_MS: u64 = 10_000;
 /// The backoff after a request without a response.
 const RETRY_MS: std::ops::RangeInclusive<u64> = 50..=2000;
+/// How often a step is repeated for which the store has no space.
+const FULL_RETRY_MS: u64 = 1000;
 
 #[derive(Debug, Clone)]
 enum Step {
     Claim(IdleTask, Holder),
+    SharedClaim(SharedClaim),
+    /// Deletes the key of a shared claim.
+    Close(Bytes),
     SetAside(IdleTask),
     Report(u32),
     Adopt(u32, Revision, String),
@@ -57,8 +68,16 @@ struct PendingStep {
     step: Step,
     /// Sent alone, because it may be the reason why its batch was rejected.
     alone: bool,
+    /// The store was full, so the step abridges any error text.
+    is_brief: bool,
     /// A claim under the batch's shared guard; see [`Batch::add_shared`](crate::batch::Batch::add_shared).
     shared: bool,
+}
+
+impl PendingStep {
+    const fn new(step: Step) -> Self {
+        Self { step, alone: false, is_brief: false, shared: false }
+    }
 }
 
 #[derive(Debug)]
@@ -68,15 +87,26 @@ struct Held {
     sessions: BTreeSet<String>,
     end: Option<End>,
     is_stopping: bool,
-    /// Its result was refused. That is reported once the run has ended, because an earlier attempt may still commit it.
-    is_refused: bool,
+    /// Why its result was not written. That is reported once the run has ended, because an earlier attempt may still
+    /// commit it.
+    refusal: Option<Outcome>,
+    /// It has its payload from a shared claim, and no report has been sent.
+    may_commit_compactly: bool,
     /// When a scan first saw it in this pool. The time in the run itself may come from another host's clock.
     noticed_ms: Option<u64>,
 }
 
 impl Held {
     fn new(run: Run) -> Self {
-        Self { run, sessions: BTreeSet::new(), end: None, is_stopping: false, is_refused: false, noticed_ms: None }
+        Self {
+            run,
+            sessions: BTreeSet::new(),
+            end: None,
+            is_stopping: false,
+            refusal: None,
+            may_commit_compactly: false,
+            noticed_ms: None,
+        }
     }
 }
 
@@ -104,6 +134,11 @@ pub struct WorkerPool {
     queue: VecDeque<IdleTask>,
     /// Tasks of the lowest priority; they may be in the queue as well.
     lowest: Vec<IdleTask>,
+    suspects: Suspects,
+    /// How many of them may be claimed now.
+    pub(crate) suspect_slots: usize,
+    /// Present if runs may share claims.
+    shared_claims: Option<SharedClaims>,
     /// Claims so far. Turns are counted here because each scan replaces the queue.
     claims: usize,
     has_more: bool,
@@ -116,6 +151,9 @@ pub struct WorkerPool {
     held: BTreeMap<u32, Held>,
     steps: VecDeque<PendingStep>,
     sent: BTreeMap<u64, Vec<PendingStep>>,
+    /// The steps that wait for space in the store, and when they are repeated.
+    stalled: Vec<PendingStep>,
+    stalled_until_ms: u64,
     next_batch: u64,
     scan: Option<Scan>,
     /// Present if the job is a queue.
@@ -155,6 +193,9 @@ impl WorkerPool {
             idle_since_ms: 0,
             queue: VecDeque::new(),
             lowest: Vec::new(),
+            suspects: Suspects::default(),
+            suspect_slots: usize::MAX,
+            shared_claims: None,
             claims: 0,
             has_more: false,
             is_full: false,
@@ -164,6 +205,8 @@ impl WorkerPool {
             held: BTreeMap::new(),
             steps: VecDeque::new(),
             sent: BTreeMap::new(),
+            stalled: Vec::new(),
+            stalled_until_ms: 0,
             next_batch: 0,
             scan: None,
             scanned_ms: None,
@@ -210,6 +253,21 @@ impl WorkerPool {
         self.idle_workers = self.idle_workers.saturating_sub(fewer);
     }
 
+    /// Lets the first runs of compact tasks share claims. Such a run has no key that a fence could name.
+    pub fn share_claims(&mut self) {
+        self.shared_claims.get_or_insert_default();
+    }
+
+    /// The runs that the next poll starts.
+    pub(crate) fn starts(&self) -> impl Iterator<Item = &Run> {
+        self.effects.iter().filter_map(|effect| if let Effect::Start(run) = effect { Some(&**run) } else { None })
+    }
+
+    /// The tasks that are about to start, and whose last run was lost.
+    pub(crate) fn claimed_suspects(&self) -> usize {
+        self.suspects.claimed.len() + self.starts().filter(|run| run.holder.past.was_lost).count()
+    }
+
     /// Makes the pool scan for tasks even when it has no workers.
     pub fn scan_without_workers(&mut self) {
         self.always_scans = true;
@@ -225,7 +283,11 @@ impl WorkerPool {
     /// The number of tasks that could be claimed, as of the last scan.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        if self.is_full || self.is_closing { 0 } else { self.queue.len() }
+        if self.is_full || self.is_closing { 0 } else { self.queue.len() + self.startable_suspects() }
+    }
+
+    fn startable_suspects(&self) -> usize {
+        if self.record.job.state == JobState::Open { self.suspects.len().min(self.suspect_slots) } else { 0 }
     }
 
     /// In a queue, when the task became due that one more worker would get.
@@ -261,8 +323,14 @@ impl WorkerPool {
             Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
                 return false;
             }
+            // It was read before this pool gave it a key of its own.
+            Some(Held { run: Run { claim: Claim::Own { .. }, .. }, .. })
+                if matches!(run.claim, Claim::Shared { .. }) => {}
             // Another pool may have held it in the meantime.
-            Some(held) => held.run = run,
+            Some(held) => {
+                held.run = run;
+                held.may_commit_compactly = false;
+            }
             None => {
                 self.taken.add(run.holder.past.key.as_ref(), run.holder.slots);
                 self.held.insert(index, Held::new(run));
@@ -321,7 +389,7 @@ impl WorkerPool {
     }
 
     /// Closes a pool whose workers have lost their fence or a permission. From now on, it writes only the keys of the
-    /// job. Its runs do not count as attempts, except in a job with one attempt, whose tasks must never run twice.
+    /// job. Its runs end as [`End::Interrupted`].
     pub fn dismiss(&mut self) {
         self.is_dismissed = true;
         self.close();
@@ -335,7 +403,8 @@ impl WorkerPool {
     /// Whether no task is held and no write is pending.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        self.held.is_empty() && self.steps.is_empty() && self.sent.is_empty()
+        let has_writes = !self.steps.is_empty() || !self.sent.is_empty() || !self.stalled.is_empty();
+        self.held.is_empty() && !has_writes && self.shared_claims.as_ref().is_none_or(|it| it.close_ms().is_none())
     }
 
     /// Whether it wants tasks and the last scan found none.
@@ -348,6 +417,13 @@ impl WorkerPool {
     pub fn poll(&mut self, now_ms: u64) -> Vec<Effect> {
         self.maybe_scan(now_ms);
         self.maybe_change_session(now_ms);
+        if now_ms >= self.stalled_until_ms {
+            self.steps.extend(self.stalled.drain(..));
+        }
+        if let Some(claims) = &mut self.shared_claims {
+            let is_writing = !self.steps.is_empty() || self.is_closing;
+            self.steps.extend(claims.take_ended(is_writing, now_ms).into_iter().map(Step::Close).map(PendingStep::new));
+        }
         while self.sent.len() < BATCHES_MAX && now_ms >= self.resume_ms && self.send(now_ms) {}
         if self.held.is_empty()
             && self.claiming.is_empty()
@@ -382,6 +458,12 @@ impl WorkerPool {
         if waits || self.session == Session::Closed && self.needs_session() {
             next = next.min(self.resume_ms);
         }
+        if !self.stalled.is_empty() {
+            next = next.min(self.stalled_until_ms);
+        }
+        if let Some(close_ms) = self.shared_claims.as_ref().and_then(SharedClaims::close_ms) {
+            next = next.min(close_ms);
+        }
         if matches!(self.session, Session::Open(_)) && !self.needs_session() {
             next = next.min(self.idle_since_ms + SESSION_IDLE_MS + 1);
         }
@@ -394,7 +476,7 @@ impl WorkerPool {
     }
 
     fn push(&mut self, step: Step) {
-        self.steps.push_back(PendingStep { step, alone: false, shared: false });
+        self.steps.push_back(PendingStep::new(step));
     }
 
     /// Moves a run to the current session. Without one, the next session adopts it.
@@ -440,7 +522,9 @@ impl WorkerPool {
         if self.window.is_some() && !self.is_closing && (self.idle_workers > 0 || self.always_scans) {
             return true;
         }
-        !self.held.is_empty() || !self.claiming.is_empty() || self.free() > 0 && !self.queue.is_empty()
+        !self.held.is_empty()
+            || !self.claiming.is_empty()
+            || self.free() > 0 && self.queue.len() + self.startable_suspects() > 0
     }
 
     fn maybe_change_session(&mut self, now_ms: u64) {

@@ -4,17 +4,20 @@
 //! refuses it. Concurrent requests share a sample, so a full queue is counted at a bounded rate. Producers do not
 //! wait for the next sample of a queue that is at most half full, because a count may be slow or lack a partition.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use jobs::queue::addition::{self, Addition};
+use bytes::Bytes;
+use jobs::queue::addition::{self, Addition, Obstacle, Step};
+use jobs::queue::backlog::Count;
 use jobs::queue::{definition, status};
-use jobs::{JobRecord, keys};
+use jobs::{JobRecord, batch, keys, txn};
 use member::errors::Error;
 use member::request::{Context, RequestPath};
-use mvcc::{Op, Put, RangeRequest, Reject};
+use mvcc::{Op, Put, RangeRequest, Reject, Txn};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::OnceCell;
@@ -22,7 +25,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
 use crate::queue_access::{QueueAccess, READ_WRITE, admit, refused};
-use crate::range;
 
 /// An addition starts a new sample after this long.
 const SAMPLE_TTL: Duration = Duration::from_secs(1);
@@ -31,6 +33,8 @@ const FALLBACK_TTL: Duration = Duration::from_secs(60);
 /// The minimum time between two samples of one queue.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const SAMPLES_MAX: usize = 1024;
+/// How often a request is sent. Each rejection but the last shows a change of one of its queues or tasks.
+const ATTEMPTS_MAX: usize = 8;
 
 /// Serves the additions of one client thread.
 pub struct Additions {
@@ -38,9 +42,12 @@ pub struct Additions {
     samples: Mutex<BTreeMap<String, Arc<Sample>>>,
 }
 
-/// The definitions on which the steps of one request rely.
-#[derive(Default)]
-pub struct Expanded(Vec<Arc<Queue>>);
+/// What became of a request with steps that add tasks.
+enum Sent<T> {
+    Done(T),
+    /// It was not applied, because the steps were built for a queue that has since been removed or got other lanes.
+    Outdated(String),
+}
 
 /// One read of a queue, which may not have happened yet.
 struct Sample {
@@ -54,7 +61,7 @@ struct Sample {
 struct Queue {
     sampled_at: Instant,
     record: JobRecord,
-    /// The ready and delayed tasks that were counted, and those that this thread has accepted since.
+    /// The ready, delayed and failed tasks that were counted, and those that this thread has accepted since.
     waiting: Mutex<u64>,
 }
 
@@ -64,21 +71,53 @@ impl Additions {
         Self { access: Arc::new(QueueAccess::new(path)), samples: Mutex::default() }
     }
 
-    /// Replaces each addition among `ops` in place. After an error, the request must not be executed.
-    pub async fn expand(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
-        if !ops.iter().any(is_addition) {
-            return Ok(Expanded::default());
+    /// Runs a client's transaction with `send`, after replacing its additions.
+    pub async fn execute<T, F>(&self, context: &Context, txn: Txn, send: impl Fn(Txn) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        if !txn.success.iter().any(is_addition) {
+            return send(txn).await;
         }
         // Boxed, so that it does not enlarge the future of every transaction.
-        Box::pin(self.replace(context, ops)).await.map_err(not_applied)
+        Box::pin(async {
+            let client = self.access.client(context.clone());
+            let mut outdated = String::new();
+            for _ in 0..ATTEMPTS_MAX {
+                let mut expanded = txn.clone();
+                self.expand(&client, &mut expanded.success).await?;
+                match self.send_steps(&client, expanded, &send).await? {
+                    Sent::Done(response) => return Ok(response),
+                    Sent::Outdated(name) => outdated = name,
+                }
+            }
+            Err(changed(&outdated))
+        })
+        .await
     }
 
-    /// The error to report for an expanded request that has failed with `error`.
-    pub async fn explain(&self, expanded: &Expanded, error: Error) -> Error {
-        if !matches!(error, Error::Rejected(Reject::KeyNotFound)) {
-            return error;
+    /// Runs a transaction with `send`, whose additions [`Self::expand`] has replaced.
+    pub(crate) async fn execute_expanded<T, F>(
+        &self,
+        client: &Client,
+        mut txn: Txn,
+        send: impl Fn(Txn) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        if Step::all(&mut txn.success).is_empty() {
+            return send(txn).await;
         }
-        Box::pin(self.check_unchanged(expanded)).await.err().map_or(error, not_applied)
+        match Box::pin(self.send_steps(client, txn, &send)).await? {
+            Sent::Done(response) => Ok(response),
+            Sent::Outdated(name) => Err(changed(&name)),
+        }
+    }
+
+    /// Replaces each addition among `ops` in place. After an error, the request must not be executed.
+    pub(crate) async fn expand(&self, client: &Client, ops: &mut [Op]) -> Result<(), Error> {
+        self.replace(client, ops).await.map_err(not_applied)
     }
 
     /// Makes the next addition read this queue again.
@@ -86,26 +125,60 @@ impl Additions {
         self.samples.lock().remove(name);
     }
 
-    async fn replace(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
-        let client = self.access.client(context.clone());
-        let mut expanded = Expanded::default();
-        for (name, tasks) in by_queue(ops)? {
-            admit(&client, &name, READ_WRITE).await?;
-            let mut ids: BTreeSet<String> = tasks.iter().map(|(_, task)| task.id.clone()).collect();
-            let queue = self.reserve(&client, &name, &ids).await?;
-            let now_ms = self.access.now_ms().await;
-            for (position, task) in tasks {
-                let step = task.step(&queue.record, now_ms).map_err(refused)?;
-                let is_first = ids.remove(&task.id);
-                ops[position] = Op::Txn(if is_first { step } else { addition::repeated(&queue.record, &task.id) });
+    /// Sends a request again after a rejection, without the steps whose tasks exist already.
+    async fn send_steps<T, F>(&self, client: &Client, mut txn: Txn, send: &impl Fn(Txn) -> F) -> Result<Sent<T>, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        for attempt in 1..=ATTEMPTS_MAX {
+            // A task that adds its own ID writes a key twice.
+            let rejection = match send(txn.clone()).await {
+                Err(error @ Error::Rejected(Reject::KeyNotFound | Reject::DuplicateKey)) => error,
+                result => return result.map(Sent::Done),
+            };
+            let obstacles = obstacles(client, &mut txn).await.map_err(not_applied)?;
+            // The task that was in the way may have expired since. Otherwise the cause is another operation.
+            if obstacles.is_empty() && attempt > 1 {
+                return Err(rejection);
             }
-            expanded.0.push(queue);
+            for obstacle in obstacles {
+                match obstacle {
+                    Obstacle::SameTask => {}
+                    Obstacle::OtherTask(refusal) => return Err(refused(refusal)),
+                    Obstacle::OtherQueue(name) => {
+                        self.forget(&name);
+                        return Ok(Sent::Outdated(name));
+                    }
+                }
+            }
         }
-        Ok(expanded)
+        Err(Error::conflict("other requests keep adding tasks with the same IDs: retry"))
+    }
+
+    async fn replace(&self, client: &Client, ops: &mut [Op]) -> Result<(), Error> {
+        for (name, tasks) in by_queue(ops)? {
+            admit(client, &name, READ_WRITE).await?;
+            let mut payloads = BTreeMap::new();
+            for (_, task) in &tasks {
+                match payloads.entry(task.id.as_str()) {
+                    Entry::Vacant(entry) => drop(entry.insert(&task.payload)),
+                    Entry::Occupied(first) if **first.get() == task.payload => {}
+                    Entry::Occupied(_) => return Err(refused(addition::taken(&name, &task.id))),
+                }
+            }
+            let queue = self.reserve(client, &name, &payloads).await?;
+            let now_ms = self.access.now_ms().await;
+            for (position, task) in &tasks {
+                let step = task.step(&queue.record, client.layout(), now_ms).map_err(refused)?;
+                let is_first = payloads.remove(task.id.as_str()).is_some();
+                ops[*position] = Op::Txn(if is_first { step } else { addition::repeated(&queue.record, &task.id) });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the queue, if it accepts tasks with these IDs.
-    async fn reserve(&self, client: &Client, name: &str, ids: &BTreeSet<String>) -> Result<Arc<Queue>, Error> {
+    async fn reserve(&self, client: &Client, name: &str, ids: &BTreeMap<&str, &Bytes>) -> Result<Arc<Queue>, Error> {
         let arrived = Instant::now();
         let recent = self.recent(name);
         let cached = match recent.last_known() {
@@ -125,17 +198,6 @@ impl Additions {
             return Err(full);
         }
         Ok(queue)
-    }
-
-    async fn check_unchanged(&self, expanded: &Expanded) -> Result<(), Error> {
-        let rejected_at = Instant::now();
-        for used in &expanded.0 {
-            let name = &used.record.name;
-            if self.sample(name, rejected_at).await?.record.created != used.record.created {
-                return Err(Error::conflict(format!("the queue {name:?} was removed and created again: retry")));
-            }
-        }
-        Ok(())
     }
 
     /// The queue as it was at `since` or later.
@@ -201,8 +263,9 @@ impl Sample {
         }
         let record = access.find(&self.name).await?;
         definition::check(&record).map_err(refused)?;
-        let backlog = access.backlog(&access.client(Context::MEMBER), &record).await?;
-        let waiting = Mutex::new(backlog.ready + backlog.delayed);
+        let count = Count::new(&record, access.now_ms().await).without_runs();
+        let backlog = access.client(Context::MEMBER).query(count).await?;
+        let waiting = Mutex::new(backlog.ready + backlog.delayed + backlog.failed);
         Ok(Arc::new(Queue { sampled_at: self.not_before, record, waiting }))
     }
 }
@@ -252,14 +315,32 @@ fn decode(put: &Put) -> Result<(String, Addition), Error> {
 }
 
 /// Whether a queue has a task for each of these IDs.
-async fn has_all(client: &Client, record: &JobRecord, ids: &BTreeSet<String>) -> Result<bool, Error> {
-    for id in ids {
-        let request = RangeRequest { key: status::key(record, id), keys_only: true, ..RangeRequest::default() };
-        if range(client, request).await?.is_empty() {
+async fn has_all(client: &Client, record: &JobRecord, ids: &BTreeMap<&str, &Bytes>) -> Result<bool, Error> {
+    let name = |key| Op::Range(RangeRequest { key, keys_only: true, ..RangeRequest::default() });
+    for id in ids.keys() {
+        let (_, result) = client.txn(txn::always(status::keys(record, id).map(name).into())).await?;
+        if txn::ranges(result).all(|found| found.kvs.is_empty()) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// What the additions of a rejected request have met. It disables those whose tasks exist already.
+async fn obstacles(client: &Client, rejected: &mut Txn) -> Result<Vec<Obstacle>, Error> {
+    let mut steps = Step::all(&mut rejected.success);
+    let mut obstacles = Vec::new();
+    while !steps.is_empty() {
+        let checked = steps.split_off(steps.len().saturating_sub(batch::PARTS_MAX));
+        let (_, result) = client.txn(txn::always(checked.iter().map(|step| Op::Txn(step.request())).collect())).await?;
+        let responses = checked.into_iter().zip(batch::results(result));
+        obstacles.extend(responses.filter_map(|(step, result)| step.on_response(&result)));
+    }
+    Ok(obstacles)
+}
+
+fn changed(queue: &str) -> Error {
+    Error::conflict(format!("the queue {queue:?} was removed or has got other lanes meanwhile: retry"))
 }
 
 /// A read without a response says nothing about the write that needed it, which is known not to be applied.

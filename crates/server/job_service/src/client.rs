@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use base::{LeaseId, NodeId, Revision};
-use jobs::{JobRecord, keys};
+use base::{ClusterVersion, LeaseId, NodeId, Revision};
+use jobs::queue::addition::Layout;
+use jobs::queue::compact;
+use jobs::{JobRecord, Query};
 use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};
 use member::shared::key_waits::{On, Wait};
@@ -48,11 +50,21 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(backend: Arc<Backend>, context: Context) -> Self {
         // Otherwise workers could never drain a queue that has exceeded its quota.
-        Self { backend, context: context.with_exempt_keys(keys::is_queue_state) }
+        Self { backend, context: context.with_exempt_puts(compact::is_state_change) }
     }
 
     pub(crate) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         self.backend.kv.txn(&self.context, txn).await
+    }
+
+    /// Sends the reads of a query until it is complete.
+    pub(crate) async fn query<Q: Query>(&self, mut query: Q) -> Result<Q::Output, Error> {
+        loop {
+            let (revision, result) = self.txn(query.request()).await?;
+            if let Some(output) = query.on_response(revision, result) {
+                return Ok(output);
+            }
+        }
     }
 
     /// Runs a transaction only if all `fences` hold.
@@ -136,6 +148,15 @@ impl Client {
     /// Users and roles as this member has applied them.
     pub(crate) fn auth(&self) -> Arc<Auth> {
         self.backend.state.access.state.get().1
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.backend.state.member_list.cluster_version()
+    }
+
+    /// The forms of tasks that all members can read.
+    pub(crate) fn layout(&self) -> Layout {
+        if self.cluster_version() >= ClusterVersion::COMPACT_TASKS { Layout::Compact } else { Layout::General }
     }
 
     /// The id of this member.

@@ -18,8 +18,6 @@ use crate::client::Client;
 use crate::scheduled_jobs::ScheduledJobs;
 use crate::{find, get, lookup};
 
-/// The maximum number of runs in one read. Each may have a result of a megabyte.
-const READ_RUNS_MAX: usize = 32;
 /// How often a run is read while the outcome of its report depends on another member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A waiting worker is woken by changes; it polls at this interval only in case one was missed.
@@ -70,12 +68,9 @@ pub(crate) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb
     let mut run_statuses: RunStatuses =
         held.iter().map(|run| ((run.task, Revision(run.token)), RunStatus::Lost)).collect();
     for record in jobs {
-        for runs in held.chunks(READ_RUNS_MAX) {
-            let request = run_status::request(record, runs.iter().map(|run| (run.task, Revision(run.token))));
-            let (_, result) = client.txn(request).await?;
-            for (run, run_status) in run_status::read(record, result) {
-                run_statuses.entry(run).and_modify(|named| *named = run_status);
-            }
+        for runs in held.chunks(run_status::RUNS_MAX) {
+            let lookup = run_status::Lookup::new(record, runs.iter().map(|run| (run.task, Revision(run.token))));
+            run_statuses.extend(client.query(lookup).await?);
         }
     }
     Ok(run_statuses)

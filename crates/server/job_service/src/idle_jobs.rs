@@ -52,12 +52,15 @@ impl IdleJobs {
         }
         let lanes = record.lane_keys();
         let dependencies = reaper::dependencies(record);
-        let count = lanes.len() + dependencies.len();
-        let runs = lanes.iter().map(|lane| On::Prefix(lane.group(Group::Running)));
-        let triggers = runs.chain(dependencies.iter().map(|name| On::Key(keys::job(name))));
+        let mut triggers: Vec<_> = lanes.iter().map(|lane| On::Prefix(lane.group(Group::Running))).collect();
+        if record.job.is_queue() {
+            triggers.extend(lanes.iter().map(|lane| On::Prefix(lane.shared_claims())));
+        }
+        triggers.extend(dependencies.iter().map(|name| On::Key(keys::job(name))));
+        let count = triggers.len();
         // A job that cannot be watched never counts as idle.
         if self.waits + count <= WAITS_MAX
-            && let Ok(waits) = triggers.map(|on| client.wait_for(on)).collect()
+            && let Ok(waits) = triggers.into_iter().map(|on| client.wait_for(on)).collect()
         {
             self.waits += count;
             self.watched.insert(record.name.clone(), Watched { changed: record.changed, waits, idle_since: None });

@@ -9,6 +9,7 @@
 //!   submit, responses ── submission of tasks; progress and results
 //!   hello ── the jobs and runs that a worker names when it connects
 //!   scheduled_jobs ── the jobs of schedules that need workers
+//!   work_stream ── the messages of one worker
 //!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a worker pool holds its tasks, while it has any
 //! queue_service ── the gRPC methods of queues
@@ -42,9 +43,10 @@ mod service;
 mod session;
 mod space;
 mod submit;
+mod work_stream;
 mod worker_pool;
 
-pub use additions::{Additions, Expanded};
+pub use additions::Additions;
 pub use queue_service::QueuesService;
 pub use service::JobsService;
 
@@ -62,6 +64,9 @@ const PAGE_KEYS: i64 = 1000;
 fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse {
     match result {
         Ok((revision, result)) => StoreResponse::Done(revision, result),
+        Err(error @ (Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::QuotaExceeded(_)))) => {
+            StoreResponse::Full(error.to_string())
+        }
         Err(status) if is_permanent(&status) => StoreResponse::Refused(status.to_string()),
         Err(status) => {
             tracing::debug!(%status, "the outcome of a job step is unknown");
@@ -89,6 +94,16 @@ async fn find(client: &Client, name: &str) -> Result<JobRecord, Error> {
 /// Reads a job that may not exist.
 async fn lookup(client: &Client, name: &str) -> Result<Option<JobRecord>, Error> {
     get(client, keys::job(name)).await?.as_ref().map(JobRecord::read).transpose().map_err(|damaged| data_loss(&damaged))
+}
+
+/// Fails if a schedule has the name that a new job or queue is to get.
+async fn check_no_schedule(client: &Client, name: &str) -> Result<(), Error> {
+    let request = RangeRequest { key: keys::schedule(name), keys_only: true, ..RangeRequest::default() };
+    if range(client, request).await?.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::precondition(keys::name_taken(name, "schedule")))
+    }
 }
 
 fn data_loss(damaged: &Damaged) -> Error {

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use jobs::queue::backlog::{self, Backlog};
+use jobs::queue::backlog::{Backlog, Count};
 use jobs::queue::definition::{self, Refusal};
 use jobs::{JobRecord, keys, txn};
 use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
-use mvcc::{Need, Right, Span};
+use mvcc::{Need, Reject, Right, Span};
 use tokio::sync::OnceCell;
 
 use crate::client::{Backend, Client};
@@ -62,9 +62,13 @@ impl QueueAccess {
 
     /// Counts the tasks of a queue.
     pub(crate) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<pb::QueueBacklog, Error> {
-        let now_ms = self.now_ms().await;
-        let (_, result) = client.txn(backlog::request(record, now_ms)).await?;
-        let Backlog { ready, delayed, running, failed, oldest_age_ms } = backlog::read(record, result, now_ms);
+        let count = Count::new(record, self.now_ms().await);
+        let counted = match client.query(count.clone()).await {
+            // Its later reads are at the revision of the first.
+            Err(Error::Rejected(Reject::Compacted)) => client.query(count).await,
+            counted => counted,
+        };
+        let Backlog { ready, delayed, running, failed, oldest_age_ms } = counted?;
         let state = responses::state(record);
         Ok(pb::QueueBacklog { queue: record.name.clone(), state, ready, delayed, running, failed, oldest_age_ms })
     }
@@ -84,5 +88,6 @@ pub(crate) fn refused(refusal: Refusal) -> Error {
         Refusal::Invalid(reason) => Error::invalid(reason),
         Refusal::Precondition(reason) => Error::precondition(reason),
         Refusal::Full(reason) => Denial::QueueFull(reason).into(),
+        Refusal::IdTaken(reason) => Denial::TaskExists(reason).into(),
     }
 }

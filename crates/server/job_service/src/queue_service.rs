@@ -5,24 +5,24 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::Revision;
 use bytes::Bytes;
 use jobs::keys::Group;
 use jobs::queue::addition::check_id;
+use jobs::queue::bulk::{self, Page};
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::status::{self, TaskStatus};
-use jobs::{JobRecord, reaper, txn};
+use jobs::{JobRecord, batch, reaper, txn};
 use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, RequestPath};
 use member::shared::key_waits::On;
-use mvcc::{RangeRequest, Right};
+use mvcc::{RangeRequest, Reject, Right, Txn};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::additions::Additions;
 use crate::client::Client;
 use crate::queue_access::{QueueAccess, READ, READ_WRITE, admit, refused};
-use crate::{data_loss, lookup, pages, range};
+use crate::{check_no_schedule, data_loss, lookup, pages, range};
 
 /// How often a guarded step is attempted. A damaged task never passes its guard.
 const ATTEMPTS_MAX: usize = 16;
@@ -93,18 +93,27 @@ impl QueuesService {
     ) -> Result<pb::ChangeTaskResponse, Error> {
         let record = self.find(client, queue, READ_WRITE).await?;
         definition::check(&record).map_err(refused)?;
+        let mut is_store_full = false;
         for _ in 0..ATTEMPTS_MAX {
-            let (revision, task) = read_task(client, &record, id).await?;
+            let mut task = read_task(client, &record, id).await?;
+            if is_store_full {
+                task.abridge_error();
+            }
             let now_ms = self.access().now_ms().await;
             let (step, next) = match change {
-                Change::Cancel => (task.cancel(revision), Group::Cancelled),
+                Change::Cancel => (task.cancel(), Group::Cancelled),
                 Change::Retry => (task.retry(now_ms), Group::Ready),
             };
             let Some(step) = step else {
                 return Ok(pb::ChangeTaskResponse { changed: false, state: task.state(now_ms).name().to_owned() });
             };
-            if client.fenced_txn(step, fences).await?.1.succeeded {
-                return Ok(pb::ChangeTaskResponse { changed: true, state: next.name().to_owned() });
+            match client.fenced_txn(step, fences).await {
+                Ok((_, result)) if result.succeeded => {
+                    return Ok(pb::ChangeTaskResponse { changed: true, state: next.name().to_owned() });
+                }
+                Ok(_) => {}
+                Err(Error::Rejected(Reject::NoSpace)) if !is_store_full => is_store_full = true,
+                Err(error) => return Err(error),
             }
         }
         Err(Error::conflict(format!("the task {id:?} keeps changing, or one of its keys was edited by hand: retry")))
@@ -122,11 +131,18 @@ impl pb::queues_server::Queues for QueuesService {
         let mut is_written = false;
         for _ in 0..ATTEMPTS_MAX {
             let found = lookup(&client.privileged(), &queue).await?;
+            if found.is_none() {
+                check_no_schedule(&client.privileged(), &queue).await?;
+            }
             let now_ms = self.access().now_ms().await;
-            match definition::open(&queue, found.as_ref(), &requested, now_ms).map_err(refused)? {
+            match definition::open(&queue, found.as_ref(), &requested, client.layout(), now_ms).map_err(refused)? {
                 // A second write would undo the settings of a later request.
                 Some(step) if !is_written || found.is_none() => {
-                    is_written = client.fenced_txn(step, &fences).await?.1.succeeded;
+                    let (_, result) = client.fenced_txn(step, &fences).await?;
+                    if let Some(record) = &found {
+                        definition::check_opened(record, &result).map_err(refused)?;
+                    }
+                    is_written = result.succeeded;
                     self.additions.forget(&queue);
                 }
                 _ => return Ok(Response::new(pb::OpenQueueResponse { settings: found.as_ref().map(settings_of) })),
@@ -153,10 +169,10 @@ impl pb::queues_server::Queues for QueuesService {
         let client = self.client(&request);
         let pb::GetTaskRequest { queue, id, wait } = request.into_inner();
         let record = self.find(&client, &queue, READ).await?;
-        let (revision, task) =
+        let task =
             if wait { finished_task(&client, &record, &id).await? } else { read_task(&client, &record, &id).await? };
         let state = task.state(self.access().now_ms().await);
-        Ok(Response::new(describe(id, state, task, revision)))
+        Ok(Response::new(describe(id, state, task)))
     }
 
     async fn cancel_task(
@@ -179,6 +195,36 @@ impl pb::queues_server::Queues for QueuesService {
         Ok(Response::new(self.change(&client, &fences, &queue, &id, Change::Retry).await?))
     }
 
+    async fn change_tasks(
+        &self,
+        request: Request<pb::ChangeTasksRequest>,
+    ) -> Result<Response<pb::ChangeTasksResponse>, Status> {
+        use pb::change_tasks_request::Action;
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let request = request.into_inner();
+        let change = match request.action() {
+            Action::CancelFailed => bulk::Change::CancelFailed,
+            Action::RetryNow => bulk::Change::RetryNow,
+            Action::Unspecified => return Err(Status::invalid_argument("the request must specify an action")),
+        };
+        let record = self.find(&client, &request.queue, READ_WRITE).await?;
+        definition::check(&record).map_err(refused)?;
+        let page = Page::new(&record, change, request.page_token).map_err(refused)?;
+        let (revision, result) = client.txn(page.request()).await?;
+        let mut steps = page.read(revision, result);
+        let now_ms = self.access().now_ms().await;
+        let mut changed = 0;
+        let mut sent = send_all(&client, &fences, batch::requests(steps.parts(now_ms)), &mut changed).await;
+        if matches!(sent, Err(Error::Rejected(Reject::NoSpace))) {
+            steps.abridge_errors();
+            let alone = steps.parts(now_ms).into_iter().flat_map(|part| batch::requests(vec![part])).collect();
+            sent = send_all(&client, &fences, alone, &mut changed).await;
+        }
+        sent?;
+        Ok(Response::new(pb::ChangeTasksResponse { changed, next_page_token: steps.next_token }))
+    }
+
     async fn list_failed(
         &self,
         request: Request<pb::ListFailedRequest>,
@@ -190,43 +236,46 @@ impl pb::queues_server::Queues for QueuesService {
     }
 }
 
-async fn read_task(client: &Client, record: &JobRecord, id: &str) -> Result<(Revision, TaskStatus), Error> {
-    check_id(id).map_err(refused)?;
-    let (revision, result) = client.txn(status::request(record, id)).await?;
-    match status::read(record, id, &result).map_err(|damaged| data_loss(&damaged))? {
-        Some(task) => Ok((revision, task)),
-        None => Err(Error::not_found(format!(
-            "the queue {:?} has no task {id:?}: it was never added, or has expired",
-            record.name
-        ))),
+/// Sends batches, and adds the number of their parts that have succeeded to `changed`.
+async fn send_all(client: &Client, fences: &Fences, requests: Vec<Txn>, changed: &mut u64) -> Result<(), Error> {
+    for request in requests {
+        let (_, result) = client.fenced_txn(request, fences).await?;
+        *changed += batch::results(result).iter().filter(|part| part.succeeded).count() as u64;
     }
+    Ok(())
 }
 
-async fn finished_task(client: &Client, record: &JobRecord, id: &str) -> Result<(Revision, TaskStatus), Error> {
+async fn read_task(client: &Client, record: &JobRecord, id: &str) -> Result<TaskStatus, Error> {
+    check_id(id).map_err(refused)?;
+    let found = client.query(status::Lookup::new(record, id)).await?.map_err(|damaged| data_loss(&damaged))?;
+    found.ok_or_else(|| {
+        Error::not_found(format!("the queue {:?} has no task {id:?}: it was never added, or has expired", record.name))
+    })
+}
+
+async fn finished_task(client: &Client, record: &JobRecord, id: &str) -> Result<TaskStatus, Error> {
     check_id(id).map_err(refused)?;
     // Registered before the task is read, so that no change is missed.
-    let wait = client.wait_for(On::Key(status::key(record, id)))?;
+    let [general, compact] = status::keys(record, id).map(|key| client.wait_for(On::Key(key)));
+    let (general, compact) = (general?, compact?);
     loop {
-        let (revision, task) = read_task(client, record, id).await?;
+        let task = read_task(client, record, id).await?;
         if task.is_finished() {
-            return Ok((revision, task));
+            return Ok(task);
         }
         // Many requests may wait, and must not each hold a payload.
         drop(task);
-        wait.changed_or_poll().await;
+        tokio::select! {
+            _ = general.changed_or_poll() => {}
+            () = compact.changed() => {}
+        }
     }
 }
 
-/// Reads failed tasks of one lane. A page token is the key at which to continue.
+/// Reads failed tasks of one lane.
 async fn failed_page(client: &Client, record: &JobRecord, token: Bytes) -> Result<pb::ListFailedResponse, Error> {
-    let mut lanes = record.lane_keys().into_iter();
-    let lane = lanes.find(|lane| token.is_empty() || token.starts_with(&lane.group(Group::Failed)));
-    let lane = lane.ok_or_else(|| Error::invalid("the page token is not from this queue: start without one"))?;
-    let mut next_page_token = lanes.next().map_or_default(|next| next.group(Group::Failed));
-
-    let prefix = lane.group(Group::Failed);
-    let end = txn::end_of(&prefix);
-    let start = if token.is_empty() { prefix } else { token };
+    let (lane, start, mut next_page_token) = bulk::resume(record, Group::Failed, token).map_err(refused)?;
+    let end = txn::end_of(&lane.group(Group::Failed));
     let request = RangeRequest { keys_only: true, ..txn::uncounted(start, end, PAGE_TASKS_MAX + 1) };
     let mut tasks = Vec::new();
     let mut bytes = 0;
@@ -244,11 +293,10 @@ async fn failed_page(client: &Client, record: &JobRecord, token: Bytes) -> Resul
     Ok(pb::ListFailedResponse { tasks, next_page_token })
 }
 
-/// Reads a task that was listed as failed, unless it has been retried or has expired since.
+/// Reads a task that was listed as failed, unless it has been retried or cancelled since.
 async fn failed_task(client: &Client, record: &JobRecord, id: String) -> Result<Option<pb::QueueTask>, Error> {
-    let (revision, result) = client.txn(status::request(record, &id)).await?;
-    Ok(match status::read(record, &id, &result) {
-        Ok(Some(task)) if task.state(0) == Group::Failed => Some(describe(id, Group::Failed, task, revision)),
+    Ok(match client.query(status::Lookup::new(record, &id)).await? {
+        Ok(Some(task)) if task.state(0) == Group::Failed => Some(describe(id, Group::Failed, task)),
         Ok(_) => None,
         // One damaged task must not hide the others.
         Err(damaged) => {
@@ -258,7 +306,7 @@ async fn failed_task(client: &Client, record: &JobRecord, id: String) -> Result<
     })
 }
 
-fn describe(id: String, state: Group, task: TaskStatus, revision: Revision) -> pb::QueueTask {
+fn describe(id: String, state: Group, task: TaskStatus) -> pb::QueueTask {
     pb::QueueTask {
         id,
         state: state.name().to_owned(),
@@ -266,7 +314,8 @@ fn describe(id: String, state: Group, task: TaskStatus, revision: Revision) -> p
         payload: task.payload,
         result: task.result,
         error: task.past.error,
-        revision: revision.0,
+        conflicts: task.past.conflicts,
+        revision: task.revision.0,
     }
 }
 

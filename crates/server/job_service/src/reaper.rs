@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use base::{Prng, Revision};
 use jobs::queue::expiry::{self, Sweep};
-use jobs::reaper::{self, Jobs};
+use jobs::reaper::{self, Jobs, Space};
 use jobs::retention::{Now, Retention, Uptime};
 use jobs::{Clock, JobRecord, JobState, job, keys};
 use member::clock::{self, unix_ms};
@@ -328,6 +328,7 @@ async fn advance(
     time: Clock,
     prng: &mut Prng,
 ) -> Result<(), Error> {
+    let mut space = Space::Ample;
     for _ in 0..PASSES_MAX {
         let mut dependencies = Jobs::new();
         for name in reaper::dependencies(&record) {
@@ -338,7 +339,7 @@ async fn advance(
         let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
         let has_runs = reaper::has_runs(&record, &result);
         let malformed = reaper::malformed_runs(&record, &result);
-        let steps = reaper::steps(&record, &dependencies, result, now(time).unix_ms, prng);
+        let steps = reaper::steps(&record, &dependencies, result, space, now(time).unix_ms, prng);
         if steps.is_err() {
             // No other step is left. The damage is still reported.
             for (lane, kv) in malformed.into_iter().take(REPAIRS_MAX) {
@@ -354,7 +355,13 @@ async fn advance(
         }
         // After an unknown outcome, the next round determines whether the step is still needed.
         for step in steps {
-            client.txn(step).await?;
+            match client.txn(step).await {
+                Err(Error::Rejected(Reject::NoSpace)) if space == Space::Ample => {
+                    space = Space::Short;
+                    break;
+                }
+                result => result?,
+            };
         }
         let Some(current) = lookup(client, &record.name).await? else { break };
         if current.job.state != record.job.state {

@@ -4,30 +4,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api::etcdserverpb as etcd;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is;
 use base::Revision;
 use jobs::pool_set::CAPACITY_MAX;
-use jobs::task::{CHANGES_MAX, RESULT_BYTES_MAX};
-use jobs::{Changes, Control, End, JobRecord};
-use member::convert;
-use member::errors::{Denial, Error};
+use jobs::{Control, JobRecord};
+use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, RequestPath};
-use mvcc::Reject;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::additions::{Additions, is_addition};
+use crate::additions::Additions;
 use crate::client::{Backend, Client};
 use crate::member_clocks::MemberClocks;
 use crate::scheduled_jobs::ScheduledJobs;
 use crate::submit::submit;
-use crate::worker_pool::{Event, WorkerPoolHost};
-use crate::{find, hello, responses};
+use crate::worker_pool::{Event, Joined, Terms, WorkerPoolHost};
+use crate::{find, hello, responses, work_stream};
 
 /// The maximum number of runs in a hello: those in progress, and as many whose report got no response.
 const HELD_MAX: usize = 2 * CAPACITY_MAX;
@@ -38,9 +34,9 @@ const RESPONSES_MAX: usize = 3 * CAPACITY_MAX;
 #[derive(PartialEq, Eq)]
 struct PoolKey {
     user: Option<String>,
-    fences: Fences,
-    /// The names and create revisions of their jobs.
-    jobs: Vec<(String, Revision)>,
+    terms: Terms,
+    /// The names, create revisions and numbers of further lanes of their jobs.
+    jobs: Vec<(String, Revision, usize)>,
 }
 
 /// The worker pools of one client thread.
@@ -87,17 +83,20 @@ impl JobsService {
         &self,
         client: &Arc<Client>,
         jobs: &[JobRecord],
-        fences: Fences,
+        terms: Terms,
     ) -> Result<mpsc::UnboundedSender<Event>, Status> {
-        let names = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
-        let key = PoolKey { user: client.user()?, fences: fences.clone(), jobs: names };
+        let names =
+            jobs.iter().map(|record| (record.name.clone(), record.created, record.job.more_lanes.len())).collect();
+        let key = PoolKey { user: client.user()?, terms: terms.clone(), jobs: names };
         let mut pools = self.pools.lock();
         pools.retain(|(_, pool)| !pool.is_closed());
         if let Some((_, pool)) = pools.iter().find(|(other, _)| *other == key) {
             return Ok(pool.clone());
         }
         let (events, inbox) = mpsc::unbounded_channel();
-        let host = WorkerPoolHost::new(Arc::clone(client), fences, Arc::clone(&self.clocks), jobs, events.clone());
+        let clocks = Arc::clone(&self.clocks);
+        let additions = Arc::clone(&self.additions);
+        let host = WorkerPoolHost::new(Arc::clone(client), terms, clocks, additions, jobs, events.clone());
         tokio::spawn(host.run(inbox));
         pools.push((key, events.clone()));
         Ok(events)
@@ -110,8 +109,8 @@ impl pb::jobs_server::Jobs for JobsService {
 
     async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
         // A pool serves the workers of several clients, and must not fail for the rate limit of one.
-        let context = self.authorizer.context(&request).unthrottled();
-        let client = Arc::new(Client::new(Arc::clone(&self.backend), context.clone()));
+        let context = self.authorizer.context(&request).unthrottled().with_large_txns();
+        let client = Arc::new(Client::new(Arc::clone(&self.backend), context));
         let fences = Fences::read(request.metadata())?;
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
@@ -129,22 +128,24 @@ impl pb::jobs_server::Jobs for JobsService {
             return Err(refusal.into());
         }
         let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
-        let pool = self.pool(&client, &jobs, fences)?;
+        let pool = self.pool(&client, &jobs, Terms { fences, shares_claims: hello.shares_claims })?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, stream) = mpsc::channel(RESPONSES_MAX);
-        let joined = Event::Joined(id, sender.clone(), client, run_statuses);
-        pool.send(joined)
+        let joined =
+            Joined { responses: sender.clone(), client: Arc::clone(&client), batches: hello.batches, run_statuses };
+        pool.send(Event::Joined(id, joined))
             .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
         let additions = Arc::clone(&self.additions);
         tokio::spawn(async move {
-            let refused = listen(id, &pool, &additions, &context, requests).await.err();
+            let refused = work_stream::listen(id, &pool, &additions, &client, requests).await.err();
             if let Some(status) = refused {
                 // Best effort: the worker is dropped in any case.
                 let _ = sender.try_send(Err(status));
             }
             let _ = pool.send(Event::Left(id));
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        let stream = ReceiverStream::new(stream);
+        Ok(Response::new(if hello.batches { Box::pin(work_stream::batched(stream)) } else { Box::pin(stream) }))
     }
 
     async fn submit(
@@ -186,8 +187,9 @@ impl pb::jobs_server::Jobs for JobsService {
         }
     }
 
-    async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeResponse>, Status> {
-        Ok(Response::new(pb::TimeResponse { unix_ms: self.clocks.now_ms().await }))
+    async fn time(&self, request: Request<pb::TimeRequest>) -> Result<Response<pb::TimeResponse>, Status> {
+        let cluster_version = self.client(&request).cluster_version().0;
+        Ok(Response::new(pb::TimeResponse { unix_ms: self.clocks.now_ms().await, cluster_version }))
     }
 
     type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;
@@ -220,80 +222,4 @@ fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
         Action::Remove => Control::Remove,
         Action::Unspecified => return Err(Status::invalid_argument("the request must specify an action for the job")),
     })
-}
-
-/// Forwards a worker's messages to its pool host, until the stream ends or a message is invalid.
-async fn listen(
-    id: u64,
-    pool: &mpsc::UnboundedSender<Event>,
-    additions: &Additions,
-    context: &Context,
-    mut requests: Streaming<pb::WorkRequest>,
-) -> Result<(), Status> {
-    while let Some(request) = requests.message().await? {
-        let event = match request.is {
-            Some(Is::Ready(pb::Ready { more })) => {
-                let more = more as usize;
-                if more > CAPACITY_MAX {
-                    return Err(Status::invalid_argument(format!("a worker can request at most {CAPACITY_MAX} tasks")));
-                }
-                Event::Ready(id, more)
-            }
-            Some(Is::Done(done)) => {
-                let run = done.run.ok_or_else(without_run)?;
-                let (index, token) = (run.task, Revision(run.token));
-                match result(additions, context, done).await {
-                    Ok(end) => Event::Finished(id, index, token, end),
-                    Err(error) => Event::InvalidResult(id, index, token, failure(&error)?),
-                }
-            }
-            Some(Is::Failed(failed)) => {
-                let run = failed.run.ok_or_else(without_run)?;
-                Event::Finished(id, run.task, Revision(run.token), End::Failed(failed.error, failed.r#final))
-            }
-            Some(Is::Release(run)) => Event::Finished(id, run.task, Revision(run.token), End::Released),
-            Some(Is::Hello(_)) | None => {
-                return Err(Status::invalid_argument(
-                    "after its hello, a worker may send only ready, done, failed or release",
-                ));
-            }
-        };
-        pool.send(event).map_err(|_| Status::unavailable("the worker pool has stopped: retry"))?;
-    }
-    Ok(())
-}
-
-fn without_run() -> Status {
-    Status::invalid_argument("a report must specify its run")
-}
-
-/// Checks the result of a run, and expands the additions among its changes.
-async fn result(additions: &Additions, context: &Context, done: pb::Done) -> Result<End, Error> {
-    if done.result.len() > RESULT_BYTES_MAX {
-        return Err(Error::invalid(format!("the result exceeds {RESULT_BYTES_MAX} bytes: store it elsewhere")));
-    }
-    let request = etcd::TxnRequest { compare: done.conditions, success: done.changes, failure: Vec::new() };
-    let txn = convert::txn_request(request).map_err(|bad| Error::invalid(Error::from(bad).to_string()))?;
-    let (mut added, ops): (Vec<_>, Vec<_>) = txn.success.into_iter().partition(is_addition);
-    let mut changes = Changes { conditions: txn.compares, ops };
-    changes.check().map_err(Error::invalid)?;
-    if changes.ops.len() + added.len() > CHANGES_MAX {
-        return Err(Error::invalid(format!("a task may make {CHANGES_MAX} changes at most, including added tasks")));
-    }
-    additions.expand(context, &mut added).await?;
-    changes.ops.append(&mut added);
-    Ok(End::Done(done.result, changes))
-}
-
-/// How a run ends whose result was not accepted. After a transient error the stream ends instead, so that the worker
-/// reconnects and repeats its report.
-fn failure(error: &Error) -> Result<End, Status> {
-    let reason = format!("the result cannot add a task: {error}");
-    match error {
-        Error::Denied(Denial::Invalid(_)) => Ok(End::Failed(error.to_string(), true)),
-        Error::Denied(Denial::QueueFull(_) | Denial::NotFound(_) | Denial::Precondition(_))
-        | Error::Rejected(Reject::PermissionDenied)
-        | Error::Fault(_) => Ok(End::Failed(reason, false)),
-        _ => Err(Status::unavailable(format!("{reason}; reconnect"))),
-    }
 }

@@ -6,21 +6,21 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::Revision;
+use base::{ClusterVersion, Revision};
 use jobs::Lane;
 use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, spread};
 use jobs::{Job, JobRecord, JobState, Rules, Task, input, job, keys};
 use member::errors::{Denial, Error};
 use member::request::Fences;
-use mvcc::Txn;
+use mvcc::{Txn, TxnResult};
 use tonic::Streaming;
 
 use crate::client::Client;
 use crate::member_clocks::MemberClocks;
 use crate::responses::refuse_queue;
 use crate::space::Usage;
-use crate::{data_loss, find, get, is_permanent};
+use crate::{check_no_schedule, data_loss, find, get, is_permanent};
 
 /// The state of one `Submit` call.
 struct Submission<'a> {
@@ -291,7 +291,7 @@ impl<'a> Submission<'a> {
         let loaded = Loaded { next, changed: self.changed, hash: None };
         let hash = self.written.hash();
         let load = job::load(&lane, &loaded, &tasks, Some(&hash));
-        self.changed = self.apply(load, "the tasks may not have been written: repeat the call to resume").await?;
+        (self.changed, _) = self.apply(load, "the tasks may not have been written: repeat the call to resume").await?;
         Ok(())
     }
 
@@ -300,8 +300,13 @@ impl<'a> Submission<'a> {
         if self.is_created {
             return Ok(());
         }
-        let create = job::create(&self.record.name, &self.record.job);
-        self.record.changed = self.apply(create, "the job may not have been created: repeat the call").await?;
+        let JobRecord { name, job, .. } = &self.record;
+        check_no_schedule(self.client, name).await?;
+        let is_distinct = self.client.cluster_version() >= ClusterVersion::COMPACT_TASKS;
+        let create = if is_distinct { job::create_distinct(name, job) } else { job::create(name, job) };
+        let (revision, result) = self.apply(create, "the job may not have been created: repeat the call").await?;
+        self.record.changed = revision;
+        self.record.job.has_used_name = job::has_used_name(&result);
         self.is_created = true;
         Ok(())
     }
@@ -313,10 +318,10 @@ impl<'a> Submission<'a> {
         self.apply(loaded, "the job may or may not have started: repeat the call to find out").await.map(drop)
     }
 
-    /// Sends one step, and returns its revision. `if_unknown` is the message for an unknown outcome.
-    async fn apply(&self, step: Txn, if_unknown: &str) -> Result<Revision, Error> {
+    /// Sends one step, and returns its response. `if_unknown` is the message for an unknown outcome.
+    async fn apply(&self, step: Txn, if_unknown: &str) -> Result<(Revision, TxnResult), Error> {
         match self.client.fenced_txn(step, self.fences).await.map_err(|error| step_error(error, if_unknown))? {
-            (revision, result) if result.succeeded => Ok(revision),
+            (revision, result) if result.succeeded => Ok((revision, result)),
             _ if self.is_created => {
                 Err(Error::conflict("another client is submitting the same job, or has removed it: retry"))
             }

@@ -1,7 +1,7 @@
 //! Hosts the worker pools for the workers of one job, or one set of jobs, that are connected to one client thread.
 //!
 //! Invariant: a disconnected worker keeps its tasks for a grace period, because it may reconnect on another stream.
-//! After that its runs count as lost, unless another pool has adopted them. A host that cannot continue terminates its
+//! After that its runs end, unless another pool has adopted them. A host that cannot continue terminates its
 //! streams with the reason and lets its sessions expire, so that the workers can resume their runs elsewhere. If the
 //! workers have lost their fence or a permission, they could not, so the host first releases their runs.
 
@@ -13,9 +13,11 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
+use jobs::keys::Group;
+use jobs::roster::{RunId, TAKEOVER_TIMEOUT_MS};
 use jobs::run_status::{RunStatus, RunStatuses};
 use jobs::worker_pool::PERMISSIONS;
-use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Run, StopReason, StoreResponse, keys};
+use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Roster, Run, StopReason, StoreResponse, keys};
 use member::clock::unix_ms;
 use member::errors::{Denial, Error};
 use member::request::Fences;
@@ -26,6 +28,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use crate::additions::Additions;
 use crate::client::Client;
 use crate::member_clocks::MemberClocks;
 use crate::{hello, range, session, store_response};
@@ -33,27 +36,48 @@ use crate::{hello, range, session, store_response};
 /// An idle pool is woken by changes. It polls at this interval in case one was missed, and to see which delayed tasks
 /// become due next.
 const IDLE_POLL_INTERVAL_MS: u64 = 30_000;
-/// How long a disconnected worker keeps its tasks.
-const RECONNECT_TIMEOUT_MS: u64 = 5_000;
 
 pub(crate) type Responses = mpsc::Sender<Result<pb::WorkResponse, Status>>;
 
+/// What the workers of one host have asked for.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Terms {
+    pub(crate) fences: Fences,
+    /// See [`PoolSet::share_claims`].
+    pub(crate) shares_claims: bool,
+}
+
+/// A worker that has connected.
+pub(crate) struct Joined {
+    pub(crate) responses: Responses,
+    pub(crate) client: Arc<Client>,
+    /// Whether it knows the messages of release 0.7.
+    pub(crate) batches: bool,
+    /// The runs that it holds.
+    pub(crate) run_statuses: RunStatuses,
+}
+
 /// An input of the pool host.
 pub(crate) enum Event {
-    /// A worker has connected, with the runs that it holds.
-    Joined(u64, Responses, Arc<Client>, RunStatuses),
+    Joined(u64, Joined),
+    /// The events of one message from a worker.
+    Batch(Vec<Self>),
     /// A worker has capacity for more tasks.
     Ready(u64, usize),
     /// A worker has finished a run.
-    Finished(u64, u32, Revision, End),
+    Finished(u64, RunId, End),
+    /// A worker is stopping.
+    Draining(u64),
+    /// The credentials of a worker are no longer valid.
+    Unauthenticated(u64),
     /// A worker has disconnected.
     Left(u64),
     /// A worker has reported a result that cannot be written, so its run ends with this failure.
-    InvalidResult(u64, u32, Revision, End),
+    InvalidResult(u64, RunId, End),
     /// The target of the task assigned to a worker cannot be read.
     TargetUnreadable(u64, Box<Run>, Error),
-    /// The workers' token has expired or is stale.
-    TokenExpired,
+    /// A request was refused, because its token has expired or is stale. The inner event has its response.
+    TokenExpired(Box<Self>),
     /// A request with this authority was refused for a fence or a permission. The inner event has its response.
     Forbidden(Authority, Error, Box<Self>),
     /// A task of a pool can start, with the value of its target.
@@ -80,18 +104,20 @@ pub(crate) enum Authority {
 
 struct Worker {
     responses: Responses,
-    capacity: usize,
-    /// The worker has not reported ready since one of its runs timed out.
-    is_unresponsive: bool,
+    client: Arc<Client>,
+    batches: bool,
     /// Runs in the worker's hello that were committed already. It has their outcome, but may still repeat its report.
-    counted: BTreeSet<(u32, Revision)>,
+    counted: BTreeSet<RunId>,
 }
 
 pub(crate) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
-    fences: Fences,
+    terms: Terms,
     authority: Authority,
+    /// Set while no worker has a valid token: when the runs are released, unless one connects before.
+    suspended_until_ms: Option<u64>,
+    additions: Arc<Additions>,
     /// The error for the workers, once their runs are released.
     dismissal: Option<Status>,
     /// Other members compare the times that a pool stores with theirs.
@@ -102,14 +128,11 @@ pub(crate) struct WorkerPoolHost {
     workers: BTreeMap<u64, Worker>,
     /// Whether any worker has joined yet; the host starts just before its first worker joins.
     had_workers: bool,
-    /// The worker that holds each run.
-    runs: BTreeMap<(u32, Revision), u64>,
-    /// The runs that no worker has received yet, because their targets are being read.
-    unsent: BTreeSet<(u32, Revision)>,
+    roster: Roster,
+    /// The runs that their workers have not received yet, because their targets are being read.
+    unsent: BTreeMap<RunId, u64>,
     /// The reason why the host cannot continue.
     failure: Option<Status>,
-    /// Runs whose worker has disconnected, each with the deadline for its reconnection.
-    orphans: BTreeMap<(u32, Revision), u64>,
     /// The session id of each pool.
     sessions: BTreeMap<usize, String>,
     background: Vec<JoinHandle<()>>,
@@ -129,17 +152,23 @@ impl Drop for WorkerPoolHost {
 impl WorkerPoolHost {
     pub(crate) fn new(
         client: Arc<Client>,
-        fences: Fences,
+        terms: Terms,
         clocks: Arc<MemberClocks>,
+        additions: Arc<Additions>,
         jobs: &[JobRecord],
         events: mpsc::UnboundedSender<Event>,
     ) -> Self {
         let seed = unix_ms() ^ u64::from_le_bytes(client.next_lease_id().0.to_le_bytes());
-        let pools = PoolSet::new(jobs, seed, IDLE_POLL_INTERVAL_MS);
+        let mut pools = PoolSet::new(jobs, seed, IDLE_POLL_INTERVAL_MS);
+        if terms.shares_claims {
+            pools.share_claims();
+        }
         Self {
             client: watch::Sender::new(client),
-            fences,
+            terms,
             authority: Authority::Workers,
+            suspended_until_ms: None,
+            additions,
             dismissal: None,
             clocks,
             jobs: jobs.into(),
@@ -147,10 +176,9 @@ impl WorkerPoolHost {
             events,
             workers: BTreeMap::new(),
             had_workers: false,
-            runs: BTreeMap::new(),
-            unsent: BTreeSet::new(),
+            roster: Roster::default(),
+            unsent: BTreeMap::new(),
             failure: None,
-            orphans: BTreeMap::new(),
             sessions: BTreeMap::new(),
             background: Vec::new(),
         }
@@ -160,24 +188,20 @@ impl WorkerPoolHost {
     pub(crate) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Event>) {
         self.listen();
         loop {
-            self.lose_orphans();
-            self.pools.set_wall_clock(self.clocks.cached_now_ms().wrapping_sub(now_ms()).cast_signed());
-            let effects = self.pools.poll(now_ms());
-            effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
+            let wake_ms = self.poll();
             if self.dismissal.is_some() && self.pools.is_done() {
                 self.failure = self.dismissal.take();
             }
             if self.failure.is_some() || self.had_workers && self.workers.is_empty() && self.pools.is_done() {
                 inbox.close();
                 while let Ok(event) = inbox.try_recv() {
-                    if let Event::Joined(_, responses, ..) = event {
-                        turn_away(&responses);
+                    if let Event::Joined(_, joined) = event {
+                        turn_away(&joined.responses);
                     }
                 }
                 break;
             }
-            let orphans = self.orphans.values().min().copied().unwrap_or(u64::MAX);
-            let wake = self.pools.wake_ms().min(orphans).saturating_sub(now_ms()).clamp(1, IDLE_POLL_INTERVAL_MS);
+            let wake = wake_ms.saturating_sub(now_ms()).clamp(1, IDLE_POLL_INTERVAL_MS);
             tokio::select! {
                 event = inbox.recv() => {
                     let mut next = event;
@@ -185,6 +209,7 @@ impl WorkerPoolHost {
                         self.take(event);
                         next = inbox.try_recv().ok();
                     }
+                    self.background.retain(|task| !task.is_finished());
                 }
                 () = sleep_until(Instant::now() + Duration::from_millis(wake)) => {}
             }
@@ -197,6 +222,29 @@ impl WorkerPoolHost {
         }
     }
 
+    /// Executes what is due, and returns when to do that again.
+    fn poll(&mut self) -> u64 {
+        if self.suspended_until_ms.take_if(|until_ms| *until_ms <= now_ms()).is_some() {
+            self.dismiss(token_expired());
+            self.act_as_member();
+        }
+        if let Some(until_ms) = self.suspended_until_ms {
+            return until_ms;
+        }
+        self.pools.set_wall_clock(self.clocks.cached_now_ms().wrapping_sub(now_ms()).cast_signed());
+        loop {
+            let now_ms = now_ms();
+            self.roster.update(&mut self.pools, now_ms);
+            let effects = self.pools.poll(now_ms);
+            if effects.is_empty() || self.failure.is_some() {
+                return self.pools.wake_ms().min(self.roster.wake_ms(now_ms));
+            }
+            for (pool, effect) in effects {
+                self.execute(pool, effect);
+            }
+        }
+    }
+
     fn client(&self) -> Arc<Client> {
         Arc::clone(&self.client.borrow())
     }
@@ -205,9 +253,12 @@ impl WorkerPoolHost {
     fn listen(&mut self) {
         let client = self.client();
         for (pool, lane) in self.pools.lane_keys().enumerate() {
-            let mut triggers = vec![(On::Prefix(lane.all()), lane.is_queue()), (On::Key(keys::job(lane.job())), false)];
-            if !lane.is_queue() {
-                triggers.push((On::Prefix(lane.key_slots()), false));
+            let mut triggers = vec![(On::Key(keys::job(lane.job())), false)];
+            if lane.is_queue() {
+                triggers.push((On::Key(lane.open()), false));
+                triggers.extend([Group::Ready, Group::Delayed].map(|group| (On::Prefix(lane.group(group)), true)));
+            } else {
+                triggers.extend([lane.all(), lane.key_slots()].map(|prefix| (On::Prefix(prefix), false)));
             }
             for (trigger, needs_keys) in triggers {
                 let events = self.events.clone();
@@ -221,51 +272,43 @@ impl WorkerPoolHost {
 
     fn take(&mut self, event: Event) {
         match event {
-            Event::Joined(_, responses, ..) if self.dismissal.is_some() => turn_away(&responses),
-            Event::Joined(id, responses, client, held) => {
-                self.client.send_replace(client);
+            Event::Joined(_, joined) if self.dismissal.is_some() => turn_away(&joined.responses),
+            Event::Joined(id, Joined { responses, client, batches, run_statuses }) => {
+                self.client.send_replace(Arc::clone(&client));
+                self.suspended_until_ms = None;
                 self.had_workers = true;
-                self.workers
-                    .insert(id, Worker { responses, capacity: 0, is_unresponsive: false, counted: BTreeSet::new() });
-                held.into_iter().for_each(|(run, run_status)| self.resume_run(id, run, run_status));
-            }
-            Event::Ready(id, more) => {
-                if let Some(worker) = self.workers.get_mut(&id) {
-                    worker.capacity += more;
-                    worker.is_unresponsive = false;
-                    self.pools.add_workers(more);
+                self.workers.insert(id, Worker { responses, client, batches, counted: BTreeSet::new() });
+                self.roster.join(id, now_ms());
+                for (run, run_status) in run_statuses {
+                    self.resume_run(id, run, run_status);
                 }
             }
-            Event::Finished(id, index, token, end) => self.on_finished(id, (index, token), end),
-            Event::InvalidResult(id, index, token, end) => self.on_invalid_result(id, (index, token), end),
+            Event::Batch(events) => {
+                for event in events {
+                    self.take(event);
+                }
+            }
+            Event::Ready(id, more) => self.roster.add_capacity(id, more),
+            Event::Finished(id, run, end) => self.on_finished(id, run, end),
+            Event::Draining(id) => self.roster.drain(id),
+            Event::Unauthenticated(id) => self.on_unauthenticated(id),
+            Event::InvalidResult(id, run, end) => self.on_invalid_result(id, run, end),
             Event::TargetUnreadable(id, run, status) => self.on_target_unreadable(id, &run, &status),
-            Event::TokenExpired => {
-                self.failure = Some(Status::unavailable("the token has expired: authenticate again"));
+            Event::TokenExpired(response) => {
+                self.check_tokens();
+                self.take(*response);
             }
             Event::Forbidden(authority, error, response) => {
                 self.on_forbidden(authority, error);
                 self.take(*response);
             }
-            Event::Left(id) => {
-                if let Some(worker) = self.workers.remove(&id) {
-                    self.pools.remove_workers(worker.capacity);
-                }
-                let until = now_ms() + RECONNECT_TIMEOUT_MS;
-                let left: BTreeSet<_> = self.runs.iter().filter(|(_, of)| **of == id).map(|(run, _)| *run).collect();
-                for run in left {
-                    self.runs.remove(&run);
-                    if self.unsent.contains(&run) {
-                        self.pools.finished(run.0, run.1, End::Released);
-                    } else {
-                        self.orphans.insert(run, until);
-                    }
-                }
-            }
+            Event::Left(id) => self.on_left(id),
             Event::Begin(id, pool, run, target) => {
-                self.unsent.remove(&(run.index, run.token));
+                let run_id = (run.index, run.token);
+                self.unsent.remove(&run_id);
                 if self.dismissal.is_some() {
-                    self.withdraw(id, (run.index, run.token), End::Released);
-                } else {
+                    self.withdraw(id, run_id, End::Released);
+                } else if self.roster.worker_of(run_id) == Some(id) {
                     self.begin(id, pool, &run, target);
                 }
             }
@@ -289,22 +332,60 @@ impl WorkerPoolHost {
             Event::Woken(pool) => self.pools.at(pool).wake(),
             Event::Changed(pool, changed) => self.pools.at(pool).on_changes(&changed),
         }
-        self.background.retain(|task| !task.is_finished());
     }
 
-    fn on_finished(&mut self, id: u64, run: (u32, Revision), end: End) {
-        if self.runs.get(&run) == Some(&id) {
+    fn on_left(&mut self, id: u64) {
+        for (run, _) in self.unsent.extract_if(.., |_, of| *of == id).collect::<Vec<_>>() {
+            self.withdraw(id, run, End::Released);
+        }
+        self.workers.remove(&id);
+        self.roster.leave(id, now_ms());
+    }
+
+    /// Ends the stream of a worker. It keeps its runs if it authenticates again, and otherwise they use up no attempt.
+    fn on_unauthenticated(&mut self, id: u64) {
+        self.roster.drain(id);
+        self.disconnect(id, token_expired());
+    }
+
+    /// Disconnects the workers whose tokens are invalid, and continues with that of another.
+    fn check_tokens(&mut self) {
+        let invalid = self.workers.iter().filter(|(_, worker)| worker.client.user().is_err());
+        for id in invalid.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.on_unauthenticated(id);
+        }
+        if let Some((_, newest)) = self.workers.last_key_value() {
+            self.client.send_replace(Arc::clone(&newest.client));
+        } else if self.dismissal.is_some() {
+            self.act_as_member();
+        } else {
+            self.suspended_until_ms.get_or_insert(now_ms() + TAKEOVER_TIMEOUT_MS);
+        }
+    }
+
+    fn disconnect(&mut self, id: u64, status: Status) {
+        if let Some(worker) = self.workers.get(&id) {
+            // A worker whose queue is full already counts as disconnected.
+            let _ = worker.responses.try_send(Err(status));
+        }
+        self.on_left(id);
+    }
+
+    fn on_finished(&mut self, id: u64, run: RunId, end: End) {
+        if self.roster.worker_of(run) == Some(id) {
+            let end = self.roster.on_report(run, end, now_ms());
             self.pools.finished(run.0, run.1, end);
         } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
-            match end {
-                End::Done(..) => self.look_up_outcome(id, run),
-                End::Failed(..) | End::Released | End::Lost => self.notify(id, outcome(run.0, run.1, false)),
+            if matches!(end, End::Done(..)) {
+                self.look_up_outcome(id, run);
+            } else {
+                self.notify(id, outcome(run.0, run.1, false));
             }
         }
     }
 
     /// Unless the result can never be valid, an earlier report of it may commit: a queue may have become full since.
-    fn on_invalid_result(&mut self, id: u64, run: (u32, Revision), end: End) {
+    fn on_invalid_result(&mut self, id: u64, run: RunId, end: End) {
         let is_final = matches!(end, End::Failed(_, true));
         self.withdraw(id, run, end);
         if is_final {
@@ -315,7 +396,7 @@ impl WorkerPoolHost {
     }
 
     /// Responds to a result that this host cannot commit. The worker's queue limits the number of such lookups.
-    fn look_up_outcome(&mut self, id: u64, (index, token): (u32, Revision)) {
+    fn look_up_outcome(&mut self, id: u64, (index, token): RunId) {
         let Some(responses) = self.workers.get(&id).map(|worker| worker.responses.clone()) else { return };
         let Ok(slot) = responses.clone().try_reserve_owned() else { return self.take(Event::Left(id)) };
         let (client, jobs) = (self.client(), Arc::clone(&self.jobs));
@@ -330,16 +411,16 @@ impl WorkerPoolHost {
     }
 
     /// Ends a run of this worker without sending it an outcome.
-    fn withdraw(&mut self, id: u64, run: (u32, Revision), end: End) {
-        if self.runs.get(&run) == Some(&id) {
-            self.runs.remove(&run);
+    fn withdraw(&mut self, id: u64, run: RunId, end: End) {
+        if self.roster.worker_of(run) == Some(id) {
+            self.roster.remove(run);
             self.pools.finished(run.0, run.1, end);
         }
     }
 
     /// Handles an unreadable target. The task has not started, so this does not count as an attempt.
     fn on_target_unreadable(&mut self, id: u64, run: &Run, error: &Error) {
-        self.runs.remove(&(run.index, run.token));
+        self.roster.remove((run.index, run.token));
         self.unsent.remove(&(run.index, run.token));
         self.pools.finished(run.index, run.token, End::unread(&run.task));
         if !matches!(error, Error::Rejected(Reject::PermissionDenied)) {
@@ -355,15 +436,17 @@ impl WorkerPoolHost {
         match authority {
             Authority::Workers if matches!(error, Error::Denied(Denial::FenceLost(_))) => self.dismiss(error.into()),
             Authority::Workers => self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions()))),
-            Authority::User => {
-                // Otherwise a user without write permission could end the runs of others, by naming them in a hello.
-                for pool in 0..self.pools.count() {
-                    self.pools.at(pool).forget_unadopted();
-                }
-                self.authority = Authority::Member;
-            }
+            Authority::User => self.act_as_member(),
             Authority::Member => self.failure = Some(error.into()),
         }
+    }
+
+    fn act_as_member(&mut self) {
+        // Otherwise a user without write permission could end the runs of others, by naming them in a hello.
+        for pool in 0..self.pools.count() {
+            self.pools.at(pool).forget_unadopted();
+        }
+        self.authority = Authority::Member;
     }
 
     /// The advice for workers whose request was denied.
@@ -391,7 +474,7 @@ impl WorkerPoolHost {
         tracing::debug!(status = %error, "cannot open a session for a worker pool");
         self.pools.at(pool).session_lost(now_ms());
         if is_stale_token(&error) {
-            self.take(Event::TokenExpired);
+            self.check_tokens();
         } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
             self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions())));
         } else if let Some(refusal) = self.client().refusal() {
@@ -403,11 +486,15 @@ impl WorkerPoolHost {
     }
 
     /// Handles a run that a joining worker holds from an earlier stream, to this member or another.
-    fn resume_run(&mut self, id: u64, (index, token): (u32, Revision), run_status: RunStatus) {
+    fn resume_run(&mut self, id: u64, (index, token): RunId, run_status: RunStatus) {
         let continues = match run_status {
             RunStatus::Running(lane, run) => {
                 let pool = self.pools.lane_keys().position(|other| *other == lane);
-                pool.is_some_and(|pool| self.pools.at(pool).adopt(*run))
+                let is_adopted = pool.is_some_and(|pool| self.pools.at(pool).adopt(Run::clone(&run)));
+                if is_adopted {
+                    self.roster.resume(id, &run);
+                }
+                is_adopted
             }
             RunStatus::Committed => {
                 if let Some(worker) = self.workers.get_mut(&id) {
@@ -417,20 +504,8 @@ impl WorkerPoolHost {
             }
             RunStatus::Lost => false,
         };
-        if continues {
-            self.orphans.remove(&(index, token));
-            self.runs.insert((index, token), id);
-        } else {
+        if !continues {
             self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
-        }
-    }
-
-    fn lose_orphans(&mut self) {
-        let now = now_ms();
-        let lost: Vec<_> = self.orphans.iter().filter(|(_, until)| **until <= now).map(|(run, _)| *run).collect();
-        for (index, token) in lost {
-            self.orphans.remove(&(index, token));
-            self.pools.finished(index, token, End::Lost);
         }
     }
 
@@ -455,28 +530,36 @@ impl WorkerPoolHost {
             Effect::Start(run) => self.start(pool, run),
             Effect::Stop(index, token, StopReason::Moved) => self.on_moved((index, token)),
             Effect::Stop(index, token, stop_reason) => {
-                if let Some(id) = self.runs.remove(&(index, token)) {
-                    self.workers
-                        .entry(id)
-                        .and_modify(|worker| worker.is_unresponsive |= stop_reason == StopReason::Late);
+                if let Some(id) = self.roster.remove((index, token)) {
+                    if stop_reason == StopReason::Late {
+                        self.roster.mark_unresponsive(id);
+                    }
                     self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
                 }
-                let is_interrupted = stop_reason == StopReason::Closing && !self.unsent.contains(&(index, token));
-                self.pools.finished(index, token, if is_interrupted { End::interrupted() } else { End::Released });
+                let has_started = self.unsent.remove(&(index, token)).is_none();
+                self.pools.finished(index, token, if has_started { stop_reason.end() } else { End::Released });
             }
             Effect::Reported(index, token, result) => {
-                let counts = matches!(result, Outcome::Done(_));
-                if let Some(id) = self.runs.remove(&(index, token)) {
-                    self.notify(id, outcome(index, token, counts));
+                if let Some(id) = self.roster.remove((index, token)) {
+                    let run = Some(pb::Run { task: index, token: token.0 });
+                    let counts = matches!(result, Outcome::Done(_));
+                    self.notify(id, Is::Outcome(pb::Outcome { run, counts, conflict: result == Outcome::Conflict }));
                 }
             }
+            Effect::Stalled(index, token, reason) => {
+                let Some(id) = self.roster.on_stalled((index, token)) else { return };
+                tracing::warn!(job = self.pools.job(pool).name, reason, "the results of a worker wait for space");
+                if self.workers.get(&id).is_some_and(|worker| worker.batches) {
+                    self.notify(id, Is::Waiting(reason));
+                }
+            }
+            Effect::Outdated => self.failure = Some(Status::unavailable("the queue has other lanes now: reconnect")),
             Effect::Warn(text) => tracing::warn!(job = self.pools.job(pool).name, text, "a job has a problem"),
             Effect::Abort(reason) => self.failure = Some(Status::failed_precondition(reason)),
             Effect::Ended(_) if self.dismissal.is_some() => {}
             Effect::Ended(reason) => {
-                let workers = std::mem::take(&mut self.workers);
-                for worker in workers.into_values() {
-                    self.pools.remove_workers(worker.capacity);
+                for (id, worker) in std::mem::take(&mut self.workers) {
+                    self.roster.leave(id, now_ms());
                     let response = pb::WorkResponse { is: Some(Is::Ended(reason.clone())) };
                     // A worker whose queue is full sees only the end of the stream.
                     let _ = worker.responses.try_send(Ok(response));
@@ -486,26 +569,26 @@ impl WorkerPoolHost {
     }
 
     /// Only the worker knows which of two streams is its current one. If it is this one, it sends a new hello.
-    fn on_moved(&mut self, run: (u32, Revision)) {
-        let Some(&id) = self.runs.get(&run) else { return };
-        if let Some(worker) = self.workers.get(&id) {
-            // A worker whose queue is full already counts as disconnected.
-            let _ = worker.responses.try_send(Err(Status::unavailable("a run has moved to another stream: reconnect")));
+    fn on_moved(&mut self, run: RunId) {
+        if let Some(id) = self.roster.worker_of(run) {
+            self.disconnect(id, Status::unavailable("a run has moved to another stream: reconnect"));
         }
-        self.take(Event::Left(id));
     }
 
-    /// Assigns a task to the worker with the most free capacity. An unresponsive worker is the last choice.
+    /// Assigns a task to a worker whose own credentials are still valid.
     fn start(&mut self, pool: usize, run: Box<Run>) {
-        let free = self.workers.iter_mut().filter(|(_, worker)| worker.capacity > 0);
-        let chosen = free.max_by_key(|(_, worker)| (!worker.is_unresponsive, worker.capacity));
-        let (Some((&id, worker)), None) = (chosen, &self.dismissal) else {
-            return self.pools.finished(run.index, run.token, End::Released);
+        let id = loop {
+            match self.roster.choose(&run, now_ms()) {
+                Some(id) if self.workers.get(&id).is_some_and(|it| it.client.user().is_err()) => {
+                    self.on_unauthenticated(id)
+                }
+                Some(id) if self.dismissal.is_none() => break id,
+                _ => return self.pools.finished(run.index, run.token, End::Released),
+            }
         };
-        worker.capacity -= 1;
-        self.runs.insert((run.index, run.token), id);
+        self.roster.assign(id, &run, now_ms());
         let Some(target) = run.task.target.clone() else { return self.begin(id, pool, &run, None) };
-        self.unsent.insert((run.index, run.token));
+        self.unsent.insert((run.index, run.token), id);
         let client = self.client();
         self.spawn(async move {
             let read = range(&client, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
@@ -521,16 +604,18 @@ impl WorkerPoolHost {
 
     fn begin(&self, id: u64, pool: usize, run: &Run, target: Option<(Bytes, Revision)>) {
         let (value, revision) = target.unwrap_or_default();
+        let record = self.pools.job(pool);
         self.notify(
             id,
             Is::Task(pb::Task {
                 run: Some(pb::Run { task: run.index, token: run.token.0 }),
-                id: run.name(&self.pools.job(pool).name),
+                id: run.name(record),
                 payload: run.task.payload.clone(),
                 target: run.task.target.clone().unwrap_or_default(),
                 value,
                 value_revision: revision.0,
                 tries: run.holder.past.tries(),
+                key: if self.terms.shares_claims { Bytes::new() } else { run.key(&record.lane_of(run.index)) },
             }),
         );
     }
@@ -547,12 +632,13 @@ impl WorkerPoolHost {
         let authority = self.authority;
         let serves_queues = self.jobs.iter().all(|record| record.job.is_queue());
         let (client, fences) = match authority {
-            Authority::Workers => (self.client(), self.fences.clone()),
+            Authority::Workers => (self.client(), self.terms.fences.clone()),
             Authority::User => (self.client(), Fences::default()),
             Authority::Member => (Arc::new(self.client().privileged()), Fences::default()),
         };
+        let additions = Arc::clone(&self.additions);
         self.spawn(async move {
-            match client.fenced_txn(txn, &fences).await {
+            match additions.execute_expanded(&client, txn, |txn| client.fenced_txn(txn, &fences)).await {
                 Err(error @ Error::Rejected(Reject::PermissionDenied)) if has_result => {
                     to_event(StoreResponse::Refused(error.to_string()))
                 }
@@ -565,7 +651,9 @@ impl WorkerPoolHost {
                 Err(error @ (Error::Denied(Denial::FenceLost(_)) | Error::Rejected(Reject::PermissionDenied))) => {
                     Event::Forbidden(authority, error, Box::new(to_event(StoreResponse::Unknown)))
                 }
-                Err(status) if is_stale_token(&status) => Event::TokenExpired,
+                Err(status) if is_stale_token(&status) => {
+                    Event::TokenExpired(Box::new(to_event(StoreResponse::Unknown)))
+                }
                 result => to_event(store_response(result)),
             }
         });
@@ -604,11 +692,15 @@ fn turn_away(responses: &Responses) {
     let _ = responses.try_send(Err(Status::unavailable("the worker pool has stopped: retry")));
 }
 
+fn token_expired() -> Status {
+    Status::unavailable("the token has expired: authenticate again")
+}
+
 /// Whether the request could succeed after authenticating again.
 fn is_stale_token(error: &Error) -> bool {
     matches!(error, Error::Denied(Denial::InvalidToken) | Error::Rejected(Reject::OldAuthRevision))
 }
 
 fn outcome(index: u32, token: Revision, counts: bool) -> Is {
-    Is::Outcome(pb::Outcome { run: Some(pb::Run { task: index, token: token.0 }), counts })
+    Is::Outcome(pb::Outcome { run: Some(pb::Run { task: index, token: token.0 }), counts, conflict: false })
 }

@@ -109,6 +109,9 @@ pub enum Denial {
     /// A transaction adds a task to a queue that is at its capacity.
     #[error("{0}")]
     QueueFull(String),
+    /// The ID of a new task belongs to one with another payload.
+    #[error("{0}")]
+    TaskExists(String),
     /// A read found more data than one response may hold.
     #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", crate::memory::response_bytes_max() >> 20)]
     ResponseTooLarge,
@@ -281,6 +284,7 @@ impl Error {
             Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
             Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
             Self::Denied(Denial::QueueFull(_)) => Some(ErrorCode::QueueFull),
+            Self::Denied(Denial::TaskExists(_)) => Some(ErrorCode::TaskExists),
             Self::NotDone(NotDone::Unavailable(_, code)) => *code,
             Self::ResponseDropped(_) => Some(ErrorCode::ResponseDropped),
             Self::Unconfirmed(..) => Some(ErrorCode::Unconfirmed),
@@ -298,6 +302,7 @@ impl Error {
             Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
             Self::Denied(Denial::Superseded) => Code::FailedPrecondition,
             Self::Denied(Denial::QueueFull(_)) => Code::ResourceExhausted,
+            Self::Denied(Denial::TaskExists(_)) => Code::AlreadyExists,
             Self::Denied(Denial::NotFound(_)) => Code::NotFound,
             Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,
             Self::Denied(Denial::Unsupported(_)) => Code::Unimplemented,

@@ -264,6 +264,7 @@ impl Blueprint {
             max_concurrent_streams: limits::STREAMS_PER_CONNECTION_MAX,
             quota_backend_bytes: 0,
             auto_compaction: None,
+            keeps_history: false,
             corrupt_check_interval: None,
             scrub_interval: None,
             slow_request: member::config::SLOW_REQUEST,

@@ -105,7 +105,11 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         max_learners: flags.max_learners,
         max_concurrent_streams: flags.max_concurrent_streams,
         quota_backend_bytes: flags.quota_backend_bytes,
-        auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,
+        auto_compaction: auto_compaction(
+            &flags.auto_compaction_mode,
+            flags.auto_compaction_retention.as_deref().unwrap_or("0"),
+        )?,
+        keeps_history: flags.auto_compaction_retention.is_some(),
         corrupt_check_interval: corrupt_check_interval(flags),
         scrub_interval: Some(flags.scrub_interval).filter(|interval| !interval.is_zero()),
         slow_request: flags

@@ -170,9 +170,9 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "MODE", default_value = "periodic", help_heading = "Limits")]
     pub(crate) auto_compaction_mode: String,
     /// Amount of history to keep. In periodic mode, a duration such as 30m or a number of hours. In revision mode, a
-    /// number of revisions. 0 disables automatic compaction
-    #[arg(long, value_name = "COUNT", default_value = "0", help_heading = "Limits")]
-    pub(crate) auto_compaction_retention: String,
+    /// number of revisions. 0 keeps all [default: all, unless jobs or queues would fill the quota]
+    #[arg(long, value_name = "COUNT", help_heading = "Limits")]
+    pub(crate) auto_compaction_retention: Option<String>,
     /// Size of the data cache, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
     #[arg(value_parser = connect::flags::go_size::<u64>)]

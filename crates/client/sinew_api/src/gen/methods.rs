@@ -90,6 +90,7 @@ impl Method {
             Self::QueuesGetTask => &Declaration { path: "/sinew.v1.Queues/GetTask", service: "sinew.v1.Queues", name: "GetTask", kind: Kind::Unary },
             Self::QueuesCancelTask => &Declaration { path: "/sinew.v1.Queues/CancelTask", service: "sinew.v1.Queues", name: "CancelTask", kind: Kind::Unary },
             Self::QueuesRetryTask => &Declaration { path: "/sinew.v1.Queues/RetryTask", service: "sinew.v1.Queues", name: "RetryTask", kind: Kind::Unary },
+            Self::QueuesChangeTasks => &Declaration { path: "/sinew.v1.Queues/ChangeTasks", service: "sinew.v1.Queues", name: "ChangeTasks", kind: Kind::Unary },
             Self::QueuesListFailed => &Declaration { path: "/sinew.v1.Queues/ListFailed", service: "sinew.v1.Queues", name: "ListFailed", kind: Kind::Unary },
             Self::ReplicationStatus => &Declaration { path: "/sinew.v1.Replication/Status", service: "sinew.v1.Replication", name: "Status", kind: Kind::Unary },
             Self::ReplicationReport => &Declaration { path: "/sinew.v1.Replication/Report", service: "sinew.v1.Replication", name: "Report", kind: Kind::Unary },
@@ -413,6 +414,10 @@ impl UnaryRequest for crate::sinew::v1::CancelTaskRequest {
 impl UnaryRequest for crate::sinew::v1::RetryTaskRequest {
     const PATH: &'static str = Method::QueuesRetryTask.declaration().path;
     type Response = crate::sinew::v1::ChangeTaskResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ChangeTasksRequest {
+    const PATH: &'static str = Method::QueuesChangeTasks.declaration().path;
+    type Response = crate::sinew::v1::ChangeTasksResponse;
 }
 impl UnaryRequest for crate::sinew::v1::ListFailedRequest {
     const PATH: &'static str = Method::QueuesListFailed.declaration().path;

@@ -2241,6 +2241,9 @@ pub struct TimeResponse {
     /// Milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub unix_ms: u64,
+    /// The cluster version, from release 0.7 on.
+    #[prost(uint32, tag = "2")]
+    pub cluster_version: u32,
 }
 /// A part of a task list. The first message also defines the job.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2276,7 +2279,7 @@ pub struct Definition {
     /// The maximum number of tasks with the same key that run concurrently.
     #[prost(uint32, tag = "7")]
     pub key_limit: u32,
-    /// How long the job is retained after it ends.
+    /// How long the job is retained after it ends. One with failed tasks stays until it is removed.
     #[prost(uint64, tag = "8")]
     pub keep_ms: u64,
     /// Jobs whose tasks must all be committed before this job starts.
@@ -2326,7 +2329,7 @@ pub struct SubmitResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkRequest {
     /// The kind of message.
-    #[prost(oneof = "work_request::Is", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "work_request::Is", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub is: ::core::option::Option<work_request::Is>,
 }
 /// Nested message and enum types in `WorkRequest`.
@@ -2349,8 +2352,24 @@ pub mod work_request {
         /// Releases a task for another worker. This does not count as an attempt.
         #[prost(message, tag = "5")]
         Release(super::Run),
+        /// The worker is stopping. It needs `Hello.batches`.
+        #[prost(message, tag = "6")]
+        Draining(super::Draining),
+        /// Several of the other messages. It needs `Hello.batches`.
+        #[prost(message, tag = "7")]
+        Batch(super::WorkRequests),
     }
 }
+/// Messages from a worker, in order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkRequests {
+    /// Neither a hello nor a batch.
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<WorkRequest>,
+}
+/// The worker gets no more tasks. From now on, a run that fails or is lost uses up no attempt, unless it is the only one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Draining {}
 /// Opens a stream, or resumes after a broken one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
@@ -2360,6 +2379,13 @@ pub struct Hello {
     /// Tasks that the worker still holds from an earlier stream.
     #[prost(message, repeated, tag = "2")]
     pub held: ::prost::alloc::vec::Vec<Run>,
+    /// The worker accepts `batch` and `waiting`. From release 0.7 on, the server responds with an empty batch. Only after
+    /// that may the worker send `batch` and `draining`.
+    #[prost(bool, tag = "3")]
+    pub batches: bool,
+    /// The worker does not use `Task.key`, so runs of a queue may share one key, which is faster.
+    #[prost(bool, tag = "4")]
+    pub shares_claims: bool,
 }
 /// Announces capacity for tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2387,7 +2413,7 @@ pub struct Done {
     /// The result to store.
     #[prost(bytes = "bytes", tag = "2")]
     pub result: ::prost::bytes::Bytes,
-    /// If any condition fails, nothing is written and the task is retried.
+    /// If any condition fails, nothing is written, and the task is retried without using up an attempt.
     #[prost(message, repeated, tag = "3")]
     pub conditions: ::prost::alloc::vec::Vec<super::super::etcdserverpb::Compare>,
     /// Puts and deletes that happen together with the result, or not at all.
@@ -2408,16 +2434,16 @@ pub struct Failed {
     pub r#final: bool,
 }
 /// A message to a worker.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkResponse {
     /// The kind of message.
-    #[prost(oneof = "work_response::Is", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "work_response::Is", tags = "1, 2, 3, 4, 5, 6")]
     pub is: ::core::option::Option<work_response::Is>,
 }
 /// Nested message and enum types in `WorkResponse`.
 pub mod work_response {
     /// The kind of message.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Is {
         /// A task to run.
         #[prost(message, tag = "1")]
@@ -2431,7 +2457,20 @@ pub mod work_response {
         /// There is no more work, for this reason. The stream ends.
         #[prost(string, tag = "4")]
         Ended(::prost::alloc::string::String),
+        /// Several of the other messages.
+        #[prost(message, tag = "5")]
+        Batch(super::WorkResponses),
+        /// A report waits for space in the store, for this reason. Each such report takes the place of a task.
+        #[prost(string, tag = "6")]
+        Waiting(::prost::alloc::string::String),
     }
+}
+/// Messages to a worker, in order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkResponses {
+    /// None of them is a batch.
+    #[prost(message, repeated, tag = "1")]
+    pub responses: ::prost::alloc::vec::Vec<WorkResponse>,
 }
 /// A task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2454,9 +2493,13 @@ pub struct Task {
     /// The key's last modification revision, for use in a condition; 0 if the key does not exist.
     #[prost(int64, tag = "6")]
     pub value_revision: i64,
-    /// Runs before this one.
+    /// The attempts that the task has used up.
     #[prost(uint32, tag = "7")]
     pub tries: u32,
+    /// A fence: this key has the token as its create revision while the run holds the task. It is empty with
+    /// `Hello.shares_claims`, and before release 0.7.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub key: ::prost::bytes::Bytes,
 }
 /// The outcome of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2467,6 +2510,9 @@ pub struct Outcome {
     /// Whether the report was accepted. If not, another worker holds the task, or a condition failed.
     #[prost(bool, tag = "2")]
     pub counts: bool,
+    /// Whether a condition failed.
+    #[prost(bool, tag = "3")]
+    pub conflict: bool,
 }
 /// Requests the progress of a job.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6610,7 +6656,8 @@ pub struct TaskAddition {
     /// The queue, which must exist.
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
-    /// 1 to 128 bytes, without control characters. While the queue keeps a task with this ID, nothing is added.
+    /// 1 to 128 bytes, without control characters. While the queue keeps a task with this ID and this payload, nothing is
+    /// added. With another payload, the whole request fails with `ALREADY_EXISTS`.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
     /// The input for the worker, of up to 1,000,000 bytes.
@@ -6623,22 +6670,22 @@ pub struct TaskAddition {
 /// The settings of a queue. In a request, 0 keeps the current value, or takes the default for a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueSettings {
-    /// The number of attempts before a task counts as failed. The default is 5.
+    /// The number of attempts before a task counts as failed. The default is 25.
     #[prost(uint32, tag = "1")]
     pub tries: u32,
-    /// The backoff before the first retry, by default a second. It doubles with each retry, up to 5 minutes.
+    /// The backoff before the first retry, by default a second. It doubles with each retry, up to 6 hours.
     #[prost(uint64, tag = "2")]
     pub pause_ms: u64,
     /// The timeout for one run of a task. The default is 15 minutes.
     #[prost(uint64, tag = "3")]
     pub timeout_ms: u64,
-    /// How long a finished task is kept at least. The default is a day.
+    /// How long a committed or cancelled task is kept at least. The default is a day.
     #[prost(uint64, tag = "4")]
     pub keep_ms: u64,
-    /// Additions fail while about this many tasks are ready or delayed. The default is 1,000,000.
+    /// Additions fail while about this many tasks are ready, delayed or failed. The default is 1,000,000.
     #[prost(uint64, tag = "5")]
     pub capacity: u64,
-    /// The number of lanes to spread the tasks over, from 1 (the default) to 16. It cannot be changed.
+    /// The number of lanes to spread the tasks over, from 1 (the default) to 16. It can change only without tasks.
     #[prost(uint32, tag = "6")]
     pub lanes: u32,
 }
@@ -6691,7 +6738,7 @@ pub struct QueueBacklog {
     /// Held by a worker.
     #[prost(uint64, tag = "5")]
     pub running: u64,
-    /// Failed permanently, and still kept.
+    /// Failed permanently.
     #[prost(uint64, tag = "6")]
     pub failed: u64,
     /// For how long the oldest ready task has been due, or 0.
@@ -6735,6 +6782,9 @@ pub struct QueueTask {
     /// The revision at which it was read. If it is committed, its changes are visible there.
     #[prost(int64, tag = "7")]
     pub revision: i64,
+    /// The runs whose conditions did not hold.
+    #[prost(uint32, tag = "8")]
+    pub conflicts: u32,
 }
 /// Names the task to cancel.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6765,6 +6815,75 @@ pub struct ChangeTaskResponse {
     /// The state of the task after the request, as in `QueueTask`.
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
+}
+/// Names the tasks to change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeTasksRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The change to make.
+    #[prost(enumeration = "change_tasks_request::Action", tag = "2")]
+    pub action: i32,
+    /// From the previous response, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub page_token: ::prost::bytes::Bytes,
+}
+/// Nested message and enum types in `ChangeTasksRequest`.
+pub mod change_tasks_request {
+    /// A change of many tasks.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// No action was specified.
+        Unspecified = 0,
+        /// Cancel the failed tasks.
+        CancelFailed = 1,
+        /// Make the tasks ready that wait in a backoff, with all their attempts.
+        RetryNow = 2,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ACTION_UNSPECIFIED",
+                Self::CancelFailed => "ACTION_CANCEL_FAILED",
+                Self::RetryNow => "ACTION_RETRY_NOW",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+                "ACTION_CANCEL_FAILED" => Some(Self::CancelFailed),
+                "ACTION_RETRY_NOW" => Some(Self::RetryNow),
+                _ => None,
+            }
+        }
+    }
+}
+/// The outcome of one page.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeTasksResponse {
+    /// The number of tasks that this request has changed.
+    #[prost(uint64, tag = "1")]
+    pub changed: u64,
+    /// Empty after the last page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next_page_token: ::prost::bytes::Bytes,
 }
 /// Requests failed tasks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6943,7 +7062,7 @@ pub mod queues_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Queues", "GetTask"));
             self.inner.unary(req, path, codec).await
         }
-        /// Cancels a task unless it has finished. The result of a run that is in progress will not count.
+        /// Cancels a task unless it is committed. The result of a run that is in progress will not count.
         pub async fn cancel_task(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelTaskRequest>,
@@ -6990,6 +7109,31 @@ pub mod queues_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Queues", "RetryTask"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cancels or retries a page of tasks. It may be repeated.
+        pub async fn change_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Queues/ChangeTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Queues", "ChangeTasks"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a page of the failed tasks.
@@ -7051,7 +7195,7 @@ pub mod queues_server {
             &self,
             request: tonic::Request<super::GetTaskRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueTask>, tonic::Status>;
-        /// Cancels a task unless it has finished. The result of a run that is in progress will not count.
+        /// Cancels a task unless it is committed. The result of a run that is in progress will not count.
         async fn cancel_task(
             &self,
             request: tonic::Request<super::CancelTaskRequest>,
@@ -7065,6 +7209,14 @@ pub mod queues_server {
             request: tonic::Request<super::RetryTaskRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ChangeTaskResponse>,
+            tonic::Status,
+        >;
+        /// Cancels or retries a page of tasks. It may be repeated.
+        async fn change_tasks(
+            &self,
+            request: tonic::Request<super::ChangeTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTasksResponse>,
             tonic::Status,
         >;
         /// Returns a page of the failed tasks.
@@ -7354,6 +7506,51 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RetryTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Queues/ChangeTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeTasksSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ChangeTasksRequest>
+                    for ChangeTasksSvc<T> {
+                        type Response = super::ChangeTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::change_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeTasksSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

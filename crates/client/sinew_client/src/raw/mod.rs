@@ -38,6 +38,7 @@ mod token;
 pub mod transport;
 pub mod txn;
 pub mod watcher;
+mod work_outbox;
 pub mod work_stream;
 mod writes;
 

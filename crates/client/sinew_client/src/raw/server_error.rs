@@ -76,6 +76,8 @@ pub enum ServerError {
     TooManyOperations,
     /// The request has too many bytes.
     RequestTooLarge,
+    /// The quota or the disk of a member is full.
+    NoSpace,
     /// A put has both a value and `ignore_value`. For the addition of a task, it means that the server has no queues.
     ValueProvided,
     /// The server does not implement the method.
@@ -85,7 +87,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 29] = [
+const PREFIXES: [(&str, ServerError); 30] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -107,6 +109,7 @@ const PREFIXES: [(&str, ServerError); 29] = [
     ("etcdserver: requested lease not found", ServerError::LeaseNotFound),
     ("etcdserver: too many operations", ServerError::TooManyOperations),
     ("etcdserver: request is too large", ServerError::RequestTooLarge),
+    ("etcdserver: mvcc: database space exceeded", ServerError::NoSpace),
     ("etcdserver: value is provided", ServerError::ValueProvided),
     ("grpc: received message larger than max", ServerError::RequestTooLarge),
     // Parts of a successful response of Sinew, so they have no code.

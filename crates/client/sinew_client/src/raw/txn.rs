@@ -166,7 +166,7 @@ impl<S: Store> Txn<S> {
 
     /// Adds a task to a queue when the transaction commits.
     pub(crate) fn add_task(&mut self, addition: &TaskAddition) {
-        self.writes.add_task(additions::put(addition));
+        self.writes.add_task(additions::put(addition), addition.payload.clone());
     }
 
     pub(crate) fn has_writes(&self) -> bool {

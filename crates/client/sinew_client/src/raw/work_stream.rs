@@ -20,6 +20,7 @@ use tonic::{Code, Response, Status, Streaming};
 use super::failover::Superseded;
 use super::history::Epoch;
 use super::server_error::is_superseded;
+use super::work_outbox::Outbox;
 use super::{AttemptError, Boxed, Call, Connector, Session};
 
 /// The delay before reconnecting.
@@ -47,6 +48,9 @@ pub trait Runner {
 
     /// Handles a report that the server has refused.
     fn on_refused(_run: &Self::Run) {}
+
+    /// Handles the notice that reports wait for space in the store, for this reason.
+    fn on_waiting(&mut self, reason: &str);
 
     /// Handles a failure to connect, once for each cause in an outage.
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Self::Error>;
@@ -82,15 +86,21 @@ pub struct Tally {
     pub committed: u64,
     /// Runs that ended with an error.
     pub failed: u64,
-    /// Runs that did not count, because the task was reassigned or a condition failed.
+    /// Runs that did not count, because the task was reassigned or the result was refused.
     pub lost: u64,
+    /// Runs that did not count, because a key that they had read was changed.
+    pub conflicts: u64,
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { committed, failed, lost } = self;
+        let Self { committed, failed, lost, conflicts } = self;
         let (tasks, runs) = (if *committed == 1 { "task" } else { "tasks" }, if *failed == 1 { "run" } else { "runs" });
-        write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")
+        write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")?;
+        if *conflicts > 0 {
+            write!(out, ", {conflicts} in conflict")?;
+        }
+        Ok(())
     }
 }
 
@@ -124,7 +134,8 @@ impl Stopper {
         self.0.send_modify(|phase| *phase = to.max(*phase));
     }
 
-    fn phase(&self) -> Phase {
+    /// How far the worker has been stopped.
+    pub fn phase(&self) -> Phase {
         *self.0.borrow()
     }
 }
@@ -137,6 +148,8 @@ pub struct Worker<R: Runner> {
     pub call: Option<Call>,
     /// Whether the name is that of a schedule, whose jobs it serves until that is removed.
     pub follows: bool,
+    /// Whether its runs need no keys of their own, for fences.
+    pub shares_claims: bool,
     /// Lets the runner stop the worker.
     pub stopper: Stopper,
     /// The handlers that have not returned, if the runner counts them. That of a stopped run may outlast its report.
@@ -148,10 +161,12 @@ pub struct Worker<R: Runner> {
     reports: Reports,
     /// By task and token.
     runs: BTreeMap<(u32, i64), Running<R::Run>>,
+    /// How many of them have not finished.
+    busy: usize,
     /// The history to which the runs belong.
     epoch: Epoch,
     /// The requests of the current stream, until this side ends them.
-    requests: Option<mpsc::UnboundedSender<pb::WorkRequest>>,
+    requests: Option<Outbox>,
     /// Whether a member has accepted the current stream.
     is_open: bool,
     /// The tasks that were requested on the current stream, and have not arrived.
@@ -185,6 +200,7 @@ impl<R: Runner> Worker<R> {
             tally: Tally::default(),
             call: None,
             follows: false,
+            shares_claims: false,
             stopper: Stopper::default(),
             occupied: watch::Sender::new(0),
             connector: connector.separate(),
@@ -193,6 +209,7 @@ impl<R: Runner> Worker<R> {
             runner,
             reports,
             runs: BTreeMap::new(),
+            busy: 0,
             epoch: connector.history.epoch(),
             requests: None,
             is_open: false,
@@ -280,19 +297,30 @@ impl<R: Runner> Worker<R> {
         let mut responses = opened.into_inner();
         loop {
             let message = self.during(responses.message()).await?.map_err(Interruption::Failed)?;
-            match message.and_then(|message| message.is) {
-                Some(ResponseKind::Ended(_)) if self.follows => {
-                    self.forget_runs().await;
-                    return Ok(());
+            let batch = match message.and_then(|message| message.is) {
+                Some(ResponseKind::Batch(batch)) => {
+                    if let Some(requests) = &mut self.requests {
+                        requests.enable_batches();
+                    }
+                    batch.responses.into_iter().filter_map(|response| response.is).collect()
                 }
-                Some(ResponseKind::Ended(reason)) => return Err(Interruption::Exit(Exit::Ended(reason))),
-                Some(message) => self.on_response(message),
+                Some(message) => vec![message],
                 None if self.requests.is_some() => {
                     return Err(Interruption::Failed(Status::unavailable("the stream ended")));
                 }
                 None if self.runs.is_empty() => return Err(Interruption::Exit(Exit::Ended("stopped".to_owned()))),
                 // The next stream releases the tasks that were on their way.
                 None => return Ok(()),
+            };
+            for message in batch {
+                match message {
+                    ResponseKind::Ended(_) if self.follows => {
+                        self.forget_runs().await;
+                        return Ok(());
+                    }
+                    ResponseKind::Ended(reason) => return Err(Interruption::Exit(Exit::Ended(reason))),
+                    message => self.on_response(message),
+                }
             }
         }
     }
@@ -317,6 +345,7 @@ impl<R: Runner> Worker<R> {
         while !self.runs.is_empty() {
             let Some((id, _)) = self.reports.recv().await else { return };
             self.runs.remove(&(id.task, id.token));
+            self.busy = self.runs.len();
         }
     }
 
@@ -329,11 +358,19 @@ impl<R: Runner> Worker<R> {
             if let Some(exit) = self.maybe_leave() {
                 return Err(Interruption::Exit(exit));
             }
-            self.maybe_request_tasks();
+            if self.check_at <= Instant::now() {
+                self.check_timeouts();
+            }
+            let wake_at = self.maybe_flush().map_or(self.check_at, |flush_at| flush_at.min(self.check_at));
             tokio::select! {
                 value = &mut future => return Ok(value),
-                Some((id, report)) = self.reports.recv() => self.on_report(id, report),
-                () = sleep_until(self.check_at) => self.check_timeouts(),
+                Some((id, report)) = self.reports.recv() => {
+                    self.on_report(id, report);
+                    while let Ok((id, report)) = self.reports.try_recv() {
+                        self.on_report(id, report);
+                    }
+                }
+                () = sleep_until(wake_at) => {}
                 _ = phases.changed() => {}
                 _ = occupied.changed() => {}
             }
@@ -344,7 +381,7 @@ impl<R: Runner> Worker<R> {
     fn maybe_leave(&mut self) -> Option<Exit> {
         let timeout = match self.stopper.phase() {
             Phase::Working => return None,
-            Phase::Draining if self.busy() > 0 => return None,
+            Phase::Draining if self.busy > 0 => return None,
             Phase::Draining => {
                 self.call.as_ref().and_then(|call| call.timeout).unwrap_or(self.connector.config.request_timeout)
             }
@@ -366,13 +403,13 @@ impl<R: Runner> Worker<R> {
 
     /// Begins the requests of a stream with the runs that this worker holds, and its unacknowledged reports.
     fn greet(&mut self) -> mpsc::UnboundedReceiver<pb::WorkRequest> {
-        let (sender, requests) = mpsc::unbounded_channel();
-        self.requests = Some(sender);
         let held = self.runs.keys().map(|&(task, token)| pb::Run { task, token }).collect();
-        self.send(RequestKind::Hello(pb::Hello { job: self.jobs.clone(), held }));
+        let hello = pb::Hello { job: self.jobs.clone(), held, batches: true, shares_claims: self.shares_claims };
+        let (mut outbox, requests) = Outbox::open(hello);
         for report in self.runs.values().filter_map(|running| running.report.clone()) {
-            self.send(report);
+            outbox.push(report);
         }
+        self.requests = Some(outbox);
         requests
     }
 
@@ -383,16 +420,20 @@ impl<R: Runner> Worker<R> {
                 let Some(id) = task.run else { return };
                 let run = if self.stopper.phase() == Phase::Working { self.runner.start(id, task) } else { None };
                 let report = run.is_none().then_some(RequestKind::Release(id));
-                if let Some(release) = &report {
-                    self.send(release.clone());
+                match &report {
+                    Some(release) => self.send(release.clone()),
+                    None => self.busy += 1,
                 }
                 self.runs.insert((id.task, id.token), Running { run, report });
             }
-            ResponseKind::Outcome(pb::Outcome { run, counts }) => {
+            ResponseKind::Outcome(pb::Outcome { run, counts, conflict }) => {
                 let Some(running) = run.and_then(|id| self.runs.remove(&(id.task, id.token))) else { return };
+                self.busy -= usize::from(running.report.is_none());
+                self.tally.conflicts += u64::from(conflict);
                 self.tally.committed += u64::from(counts && matches!(running.report, Some(RequestKind::Done(_))));
                 if let Some(run) = &running.run
                     && !counts
+                    && !conflict
                     && !matches!(running.report, Some(RequestKind::Release(_)))
                 {
                     self.tally.lost += 1;
@@ -410,40 +451,41 @@ impl<R: Runner> Worker<R> {
                     self.runs.remove(&(id.task, id.token));
                 }
             }
-            ResponseKind::Ended(_) => {}
+            ResponseKind::Waiting(reason) => self.runner.on_waiting(&reason),
+            ResponseKind::Ended(_) | ResponseKind::Batch(_) => {}
         }
     }
 
     fn on_report(&mut self, id: pb::Run, report: RequestKind) {
         let Some(running) = self.runs.get_mut(&(id.task, id.token)) else { return };
         self.tally.failed += u64::from(matches!(report, RequestKind::Failed(_)));
-        running.report = Some(report.clone());
+        self.busy -= usize::from(running.report.replace(report.clone()).is_none());
         self.send(report);
     }
 
-    /// Requests a task for each free slot.
-    fn maybe_request_tasks(&mut self) {
-        if !self.is_open || self.stopper.phase() != Phase::Working {
-            return;
+    /// Sends the reports, with a request for a task for each free slot. Returns until when they wait for others instead.
+    fn maybe_flush(&mut self) -> Option<Instant> {
+        let requests = self.requests.as_mut().filter(|_| self.is_open)?;
+        let is_working = self.stopper.phase() == Phase::Working;
+        if is_working && let Some(flush_at) = requests.waits_until(self.busy) {
+            return Some(flush_at);
         }
-        let taken = self.busy().max(*self.occupied.borrow()) + self.requested;
+        let taken = self.busy.max(*self.occupied.borrow()) + self.requested;
         let more = self.parallel.saturating_sub(u32::try_from(taken).unwrap_or(u32::MAX));
-        if more > 0 {
+        if !is_working {
+            requests.announce_draining();
+        } else if more > 0 {
             self.requested += more as usize;
-            self.send(RequestKind::Ready(pb::Ready { more }));
+            requests.push(RequestKind::Ready(pb::Ready { more }));
         }
+        requests.flush();
+        None
     }
 
-    fn send(&self, is: RequestKind) {
-        if let Some(requests) = &self.requests {
-            // If the stream is closed, the state is resent on the next one.
-            let _ = requests.send(pb::WorkRequest { is: Some(is) });
+    fn send(&mut self, is: RequestKind) {
+        if let Some(requests) = &mut self.requests {
+            requests.push(is);
         }
-    }
-
-    /// The number of runs that have not finished.
-    fn busy(&self) -> usize {
-        self.runs.values().filter(|running| running.report.is_none()).count()
     }
 
     fn check_timeouts(&mut self) {

@@ -19,7 +19,7 @@ pub(super) struct Writes {
     /// The values to write then; `None` deletes the key.
     pub(super) keys: BTreeMap<Bytes, Option<PutRequest>>,
     /// The tasks to add, by the keys of their puts. Those keys are never stored, so reads and deletes ignore them.
-    additions: BTreeMap<Bytes, PutRequest>,
+    additions: BTreeMap<(Bytes, Bytes), PutRequest>,
     /// The records of the application's IDs, each with its lease. Reads and deletes ignore them too.
     pub(super) ids: BTreeMap<Bytes, i64>,
 }
@@ -47,8 +47,9 @@ impl Writes {
     }
 
     /// The first addition of an ID wins, as it does between transactions.
-    pub(super) fn add_task(&mut self, put: PutRequest) {
-        self.additions.entry(put.key.clone()).or_insert(put);
+    /// The server refuses two payloads for one ID.
+    pub(super) fn add_task(&mut self, put: PutRequest, payload: Bytes) {
+        self.additions.entry((put.key.clone(), payload)).or_insert(put);
     }
 
     pub(super) fn delete(&mut self, key: Bytes) {

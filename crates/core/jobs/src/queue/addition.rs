@@ -1,13 +1,14 @@
 //! Adds a task to a queue, as a part of any transaction.
 //!
-//! Invariant: if the enclosing transaction commits, the queue has a task with the ID. An addition writes only the keys
-//! of that ID, so producers do not conflict.
+//! Invariant: if the enclosing transaction commits, the queue has a task with the ID and the payload. An addition writes
+//! only the keys of that ID, so producers do not conflict.
 
 use bytes::Bytes;
-use mvcc::{Op, Put, Txn};
+use mvcc::{CompareTarget, KeyValue, Op, Put, RangeRequest, Txn, TxnResult};
 
+use super::compact::{self, Compact};
 use super::definition::{self, DURATION_MS_MAX, Refusal};
-use crate::keys::{self, ID_BYTES_MAX, State};
+use crate::keys::{self, ID_BYTES_MAX, LaneKeys, State};
 use crate::record::{JobRecord, Queued, TaskHistory};
 use crate::{task, txn};
 
@@ -25,32 +26,44 @@ pub struct Addition {
     pub delay_ms: u64,
 }
 
+/// The forms in which a cluster may store new tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// Only the general one, which members of 0.6 can read.
+    General,
+    /// Small tasks are [compact](super::compact).
+    Compact,
+}
+
 impl Addition {
-    /// The transaction to nest in the producer's. It succeeds if the ID is new. If the queue has been removed since
-    /// `record` was read, the store rejects the whole request with [`mvcc::Reject::KeyNotFound`].
+    /// The transaction to nest in the producer's. If the ID is taken, or the queue has been removed or has other lanes
+    /// since `record` was read, the store rejects the whole request with [`mvcc::Reject::KeyNotFound`]: see [`Step`].
     ///
     /// # Errors
     /// The task is invalid, or the job accepts none.
-    pub fn step(&self, record: &JobRecord, now_ms: u64) -> Result<Txn, Refusal> {
+    pub fn step(&self, record: &JobRecord, layout: Layout, now_ms: u64) -> Result<Txn, Refusal> {
         self.check()?;
         definition::check(record)?;
-        let index = keys::number_of(&self.id);
+        let id = &self.id;
+        let index = keys::number_of(id);
         let lane = record.lane_of(index);
-        let state = match self.delay_ms {
-            0 => State::Ready { priority: 0 },
-            delay_ms => State::Delayed { until_ms: now_ms.saturating_add(delay_ms) },
+        let position = now_ms.saturating_add(self.delay_ms);
+        let state =
+            if self.delay_ms == 0 { State::Ready { priority: 0 } } else { State::Delayed { until_ms: position } };
+        let payload = self.payload.clone();
+        let success = if layout == Layout::Compact && payload.len() <= compact::BYTES_MAX {
+            let task = Compact { state: state.group(), position, payload, result: Bytes::new() };
+            vec![task.put(&lane, id), txn::put(lane.queued(state.group(), position, id), Bytes::new())]
+        } else {
+            let past = TaskHistory { queued: Some(Queued { id: id.clone(), position }), ..TaskHistory::default() };
+            [vec![txn::put(lane.payload(id), payload)], task::enter(&lane, index, &state, &past)].concat()
         };
-        let queued = Some(Queued { id: self.id.clone(), position: now_ms });
-        let mut success = task::enter(&lane, index, &state, &TaskHistory { queued, ..TaskHistory::default() });
-        success.push(txn::put(lane.payload(&self.id), self.payload.clone()));
-
         // A new queue of the same name is as good, if it has the same lanes.
         let accepts = txn::has_value(lane.lane_count(), definition::lane_count(&record.job));
+        let compares = vec![accepts, txn::is_absent(lane.payload(id)), txn::is_absent(lane.compact(id))];
         // A false compare cannot undo the enclosing transaction, but keeping the value of a missing key does.
-        let reject = Op::Put(Put { key: lane.absent(&self.id), ignore_value: true, ..Put::default() });
-        let otherwise = Txn { compares: vec![accepts.clone()], success: Vec::new(), failure: vec![reject] };
-        let compares = vec![accepts, txn::is_absent(lane.payload(&self.id))];
-        Ok(Txn { compares, success, failure: vec![Op::Txn(otherwise)] })
+        let reject = Op::Put(Put { key: lane.absent(id), ignore_value: true, ..Put::default() });
+        Ok(Txn { compares, success, failure: vec![reject] })
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -68,16 +81,107 @@ impl Addition {
     }
 }
 
+/// An [`Addition::step`] within a request that the store has rejected. Comparing payloads only then keeps them out of
+/// the guards of all other additions.
+#[derive(Debug)]
+pub struct Step<'a> {
+    txn: &'a mut Txn,
+    lane: LaneKeys,
+    id: String,
+}
+
+/// What a [`Step`] has met.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The task exists already. The step now does nothing, so that the request can be sent again.
+    SameTask,
+    /// Its ID belongs to a task with another payload.
+    OtherTask(Refusal),
+    /// The queue with this name has been removed, or has other lanes.
+    OtherQueue(String),
+}
+
+impl<'a> Step<'a> {
+    /// The additions among these operations, at any depth.
+    pub fn all(ops: &'a mut [Op]) -> Vec<Self> {
+        let mut steps = Vec::new();
+        for op in ops {
+            let Op::Txn(txn) = op else { continue };
+            let rejected = match &txn.failure[..] {
+                [Op::Put(put)] if put.ignore_value => LaneKeys::read_absent(&put.key),
+                _ => None,
+            };
+            match rejected {
+                Some((lane, id)) => steps.push(Self { txn, lane, id }),
+                None => steps.extend(Self::all(&mut txn.success)),
+            }
+        }
+        steps
+    }
+
+    /// Reads what the step depends on. A payload in the general form is only compared, because it may be large.
+    #[must_use]
+    pub fn request(&self) -> Txn {
+        let Self { lane, id, .. } = self;
+        let general = Op::Range(RangeRequest { key: lane.payload(id), keys_only: true, ..RangeRequest::default() });
+        Txn {
+            compares: vec![txn::has_value(lane.payload(id), self.payload())],
+            success: vec![txn::get(lane.lane_count())],
+            failure: vec![txn::get(lane.lane_count()), general, txn::get(lane.compact(id))],
+        }
+    }
+
+    /// Takes the response to [`Self::request`].
+    pub fn on_response(self, result: &TxnResult) -> Option<Obstacle> {
+        let mut found = task::ranges(result);
+        let lanes = found.next().flatten().map(|kv| CompareTarget::Value(kv.value.clone()));
+        if lanes.as_ref() != self.txn.compares.first().map(|accepts| &accepts.target) {
+            return Some(Obstacle::OtherQueue(self.lane.job().to_owned()));
+        }
+        if !result.succeeded {
+            let stored = found.flatten().last()?;
+            let is_compact = stored.key == self.lane.compact(&self.id);
+            if !is_compact || !Compact::read(stored).is_ok_and(|task| task.payload == self.payload()) {
+                return Some(Obstacle::OtherTask(taken(self.lane.job(), &self.id)));
+            }
+        }
+        *self.txn = nothing(&self.lane, &self.id);
+        Some(Obstacle::SameTask)
+    }
+
+    fn payload(&self) -> Bytes {
+        let Some(Op::Put(Put { key, value, .. })) = self.txn.success.first() else { return Bytes::new() };
+        if *key == self.lane.payload(&self.id) {
+            return value.clone();
+        }
+        Compact::read(&KeyValue { value: value.clone(), ..KeyValue::default() }).map_or_default(|task| task.payload)
+    }
+}
+
 /// Whether a client's put stands for an addition. As a put, it would be invalid.
 #[must_use]
 pub fn is_addition(put: &Put) -> bool {
     put.ignore_value && !put.value.is_empty() && put.key.starts_with(keys::ROOT.as_bytes())
 }
 
-/// Replaces a further addition of one ID in the same request. It writes nothing, and does not succeed.
+/// Replaces a further addition of the same task in one request.
 #[must_use]
 pub fn repeated(record: &JobRecord, id: &str) -> Txn {
-    Txn { compares: vec![txn::exists(record.lane_of(keys::number_of(id)).absent(id))], ..Txn::default() }
+    nothing(&record.lane_of(keys::number_of(id)), id)
+}
+
+/// Writes nothing, and does not succeed.
+fn nothing(lane: &LaneKeys, id: &str) -> Txn {
+    Txn { compares: vec![txn::exists(lane.absent(id))], ..Txn::default() }
+}
+
+/// The refusal of a payload for an ID that has another.
+#[must_use]
+pub fn taken(queue: &str, id: &str) -> Refusal {
+    Refusal::IdTaken(format!(
+        "the ID {id:?} of the queue {queue:?} belongs to a task with another payload, and nothing was written: use \
+         another ID, or make the payload the same in every request"
+    ))
 }
 
 /// Validates the ID of a task.
@@ -91,7 +195,7 @@ pub fn check_id(id: &str) -> Result<(), Refusal> {
     Err(Refusal::Invalid(format!("the ID of a task must have 1 to {ID_BYTES_MAX} bytes, and no control characters")))
 }
 
-/// Checks that one more task may join the `waiting` ones, which are ready or delayed.
+/// Checks that one more task may join the `waiting` ones, which are ready, delayed or failed.
 ///
 /// # Errors
 /// The queue is full.
@@ -100,7 +204,7 @@ pub fn check_capacity(record: &JobRecord, waiting: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Full(format!(
-        "the queue {:?} is full: retry later, add workers, or raise its capacity of {} waiting tasks",
+        "the queue {:?} is full: retry later, add workers, cancel failed tasks, or raise its capacity of {} tasks",
         record.name, record.job.capacity
     )))
 }

@@ -1,18 +1,21 @@
 //! Creates a queue, and changes its settings.
 //!
-//! Invariant: the lanes of a queue never change, because the ID of a task determines its lane.
+//! Invariant: the lanes of a queue change only while it has no task, because the ID of a task determines its lane.
 
 use bytes::Bytes;
-use mvcc::Txn;
+use mvcc::{Op, OpResult, Txn, TxnResult};
 
+use super::addition::Layout;
 use crate::keys::{self, LaneKeys};
 use crate::lanes::{self, LANES_MAX};
-use crate::record::{Job, JobRecord, JobState, QUEUE_TASKS, Rules};
+use crate::record::{Job, JobRecord, JobState, Lane, QUEUE_TASKS, Rules};
 use crate::{job, txn};
 
 /// The longest delay, backoff, timeout or retention: ten years.
 pub(super) const DURATION_MS_MAX: u64 = 3653 * DAY_MS;
 const DAY_MS: u64 = 24 * 3_600_000;
+/// With their backoff, they last about two days, which leaves time to repair an outage or a bug.
+const DEFAULT_TRIES: u32 = 25;
 const DEFAULT_KEEP_MS: u64 = DAY_MS;
 const DEFAULT_CAPACITY: u64 = 1_000_000;
 
@@ -25,11 +28,13 @@ pub enum Refusal {
     Precondition(String),
     /// The queue is at its capacity.
     Full(String),
+    /// An ID belongs to a task with another payload.
+    IdTaken(String),
 }
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::Invalid(reason) | Self::Precondition(reason) | Self::Full(reason)) = self;
+        let (Self::Invalid(reason) | Self::Precondition(reason) | Self::Full(reason) | Self::IdTaken(reason)) = self;
         out.write_str(reason)
     }
 }
@@ -43,9 +48,9 @@ pub struct Settings {
     pub pause_ms: u64,
     /// See [`Rules::timeout_ms`].
     pub timeout_ms: u64,
-    /// How long a finished task is kept.
+    /// How long a committed or cancelled task is kept.
     pub keep_ms: u64,
-    /// How many tasks may be ready or delayed.
+    /// How many tasks may be ready, delayed or failed.
     pub capacity: u64,
     /// The number of lanes.
     pub lanes: u32,
@@ -82,22 +87,62 @@ impl Settings {
 }
 
 /// The step after which the queue exists with these settings, or `None` if it does. `found` is the job of that name.
+/// Pass its response to [`check_opened`].
 ///
 /// # Errors
 /// The name or a setting is invalid, or does not fit what was found.
-pub fn open(name: &str, found: Option<&JobRecord>, settings: &Settings, now_ms: u64) -> Result<Option<Txn>, Refusal> {
+pub fn open(
+    name: &str,
+    found: Option<&JobRecord>,
+    settings: &Settings,
+    layout: Layout,
+    now_ms: u64,
+) -> Result<Option<Txn>, Refusal> {
     keys::check_name(name).map_err(Refusal::Invalid)?;
     settings.check().map_err(Refusal::Invalid)?;
     let Some(record) = found else { return create(name, settings, now_ms).map(Some) };
     check(record)?;
-    let lanes = Settings::of(&record.job).lanes;
-    if settings.lanes != 0 && settings.lanes != lanes {
-        return Err(Refusal::Precondition(format!(
-            "the number of lanes of the queue {name:?} is {lanes}, and cannot be changed: use another queue"
-        )));
-    }
     let changed = settings.applied_to(record.job.clone())?;
-    Ok((changed != record.job).then(|| job::change(record, &changed, Vec::new())))
+    if settings.lanes == 0 || settings.lanes == Settings::of(&record.job).lanes {
+        return Ok((changed != record.job).then(|| job::change(record, &changed, Vec::new())));
+    }
+    // The pools of 0.6 would not notice the change.
+    if layout == Layout::General {
+        return Err(fixed_lanes(record, "until the cluster version is 7"));
+    }
+    Ok(Some(change_lanes(record, changed, settings.lanes)))
+}
+
+/// Checks the response to a step of [`open`] for this queue.
+///
+/// # Errors
+/// The lanes were not changed, because the queue has tasks.
+pub fn check_opened(record: &JobRecord, result: &TxnResult) -> Result<(), Refusal> {
+    let has_tasks = result.responses.iter().any(|it| matches!(&it.result, OpResult::Txn(inner) if !inner.succeeded));
+    if has_tasks {
+        return Err(fixed_lanes(record, "while it keeps a task, even a finished one: omit the setting"));
+    }
+    Ok(())
+}
+
+fn fixed_lanes(record: &JobRecord, period: &str) -> Refusal {
+    let (name, lanes) = (&record.name, Settings::of(&record.job).lanes);
+    Refusal::Precondition(format!("the number of lanes of the queue {name:?} is {lanes}, and cannot change {period}"))
+}
+
+fn change_lanes(record: &JobRecord, mut job: Job, count: u32) -> Txn {
+    let old = record.lane_keys();
+    job.more_lanes = lanes_of(&record.name, count).split_off(1);
+    let new = JobRecord { job, ..record.clone() };
+    let mut ops = admit_tasks(&new.job, &new.lane_keys());
+    ops.extend(old.iter().skip(count as usize).map(|lane| txn::delete_prefix(lane.all())));
+    let Txn { compares, success, .. } = job::change(record, &new.job, ops);
+    let is_empty = old.iter().flat_map(|lane| [lane.payload(""), lane.compact("")]).map(txn::is_empty).collect();
+    Txn {
+        compares,
+        success: vec![Op::Txn(Txn { compares: is_empty, success, failure: Vec::new() })],
+        failure: Vec::new(),
+    }
 }
 
 /// Checks that a job is a queue that can be used.
@@ -121,24 +166,35 @@ pub(super) fn lane_count(job: &Job) -> Bytes {
 }
 
 fn create(name: &str, settings: &Settings, now_ms: u64) -> Result<Txn, Refusal> {
-    let mut lanes = lanes::spread(name, QUEUE_TASKS, settings.lanes as usize);
-    for (at, lane) in lanes.iter_mut().enumerate() {
-        lane.name = keys::queue_lane(name, at);
-    }
+    let lanes = lanes_of(name, settings.lanes);
     let queue = settings.applied_to(Job {
         state: JobState::Open,
         tasks: QUEUE_TASKS,
         capacity: DEFAULT_CAPACITY,
         has_begun: true,
-        ..Job::new(lanes.clone(), Rules { keep_ms: DEFAULT_KEEP_MS, ..Rules::default() }, now_ms)
+        ..Job::new(lanes.clone(), Rules { tries: DEFAULT_TRIES, keep_ms: DEFAULT_KEEP_MS, ..Rules::default() }, now_ms)
     })?;
     let mut step = job::create(name, &queue);
-    for lane in &lanes {
-        let lane = LaneKeys::new(name, &lane.name);
-        step.success.push(txn::put(lane.open(), Bytes::new()));
-        step.success.push(txn::put(lane.lane_count(), lane_count(&queue)));
-    }
+    let lanes: Vec<_> = lanes.iter().map(|lane| LaneKeys::new(name, &lane.name)).collect();
+    step.success.extend(admit_tasks(&queue, &lanes));
     Ok(step)
+}
+
+fn lanes_of(name: &str, count: u32) -> Vec<Lane> {
+    let mut lanes = lanes::spread(name, QUEUE_TASKS, count as usize);
+    for (at, lane) in lanes.iter_mut().enumerate() {
+        lane.name = keys::queue_lane(name, at);
+    }
+    lanes
+}
+
+/// Writes the keys that additions and claims require.
+fn admit_tasks(queue: &Job, lanes: &[LaneKeys]) -> Vec<Op> {
+    let mut ops: Vec<_> = lanes.iter().map(|lane| txn::put(lane.lane_count(), lane_count(queue))).collect();
+    if queue.state == JobState::Open {
+        ops.extend(lanes.iter().map(|lane| txn::put(lane.open(), Bytes::new())));
+    }
+    ops
 }
 
 fn maybe_set<T: Default + PartialEq>(setting: &mut T, requested: T) {

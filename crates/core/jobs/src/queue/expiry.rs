@@ -1,13 +1,15 @@
-//! Deletes the finished tasks of a queue. [`crate::retention`] decides when, and up to which revision.
+//! Deletes the committed and cancelled tasks of a queue. [`crate::retention`] decides when, and up to which revision.
 //!
-//! Invariant: the three keys of a task are deleted together, and only if its state is still the one that was read. So a
-//! task survives that has been retried, or added again, in the meantime.
+//! Invariant: the keys of a task are deleted together, and only if its state is still the one that was read. So a task
+//! survives that has been retried, or added again, in the meantime. A failed task never expires.
 
 use base::Revision;
 use base::limits::DELETE_BYTES_MAX;
+use base::planted::{Defect, planted};
 use bytes::Bytes;
 use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
+use super::{compact, shared_claim};
 use crate::batch::{GROUP_PARTS, grouped};
 use crate::keys::{Group, LaneKeys};
 use crate::record::JobRecord;
@@ -17,6 +19,9 @@ use crate::txn;
 pub(crate) const DELETED_KEYS_MAX: usize = DELETE_BYTES_MAX / (1024 * 1024);
 /// The tasks that one step deletes. To keep up, they are several times as many as a pool commits in one request.
 pub(super) const PAGE_TASKS: usize = 512;
+/// The lists of compact tasks that one step deletes.
+const PAGE_LISTS: usize = 64;
+const _: () = assert!(PAGE_LISTS * shared_claim::COMMITTED_MAX * 4 * compact::BYTES_MAX <= DELETE_BYTES_MAX);
 const _: () = assert!(2 * GROUP_PARTS <= DELETED_KEYS_MAX, "each part of a divided step must fit");
 
 /// One pass over the expired tasks of a queue. Each page continues after the last one, because a read from the start
@@ -35,7 +40,10 @@ impl Sweep {
     pub fn new(record: &JobRecord, horizon: Revision) -> Self {
         let mut ranges = Vec::new();
         for lane in record.lane_keys() {
-            for group in [Group::Cancelled, Group::Failed, Group::Committed] {
+            let lists = lane.committed_lists();
+            ranges.push((lane.clone(), txn::uncounted(lists.clone(), txn::end_of(&lists), PAGE_LISTS)));
+            let failed = planted(Defect::FailedTasksExpire).then_some(Group::Failed);
+            for group in [Group::Cancelled, Group::Committed].into_iter().chain(failed) {
                 let prefix = lane.group(group);
                 let end = txn::end_of(&prefix);
                 let read = RangeRequest { keys_only: true, ..txn::uncounted(prefix, end, PAGE_TASKS) };
@@ -54,11 +62,14 @@ impl Sweep {
     /// Takes the response to [`Self::request`], and returns the step that deletes its expired tasks.
     pub fn step(&mut self, result: TxnResult) -> Option<Txn> {
         let (lane, read) = self.ranges.pop()?;
-        let found = txn::ranges(result).next()?.kvs;
-        let expired = found.iter().filter(|kv| kv.mod_revision <= self.horizon);
-        let parts: Vec<Txn> = expired.map(|kv| delete(&lane, kv)).collect();
-        self.has_kept |= parts.len() < found.len();
-        if let Some(last) = found.get(PAGE_TASKS - 1)
+        let found = txn::ranges(result).next()?;
+        let expired = found.kvs.iter().filter(|kv| kv.mod_revision <= self.horizon);
+        let has_lists = read.key.starts_with(&lane.committed_lists());
+        let parts: Vec<Txn> =
+            expired.map(|kv| if has_lists { delete_listed(&lane, kv) } else { delete(&lane, kv) }).collect();
+        self.has_kept |= parts.len() < found.kvs.len();
+        if let Some(last) = found.kvs.last()
+            && found.more
             && !self.is_beyond_horizon(&lane, last)
         {
             let key = Bytes::from([&last.key[..], &[0]].concat());
@@ -75,8 +86,11 @@ impl Sweep {
     /// Whether this task and all later ones are too recent. They are ordered by the start of their last run, so an
     /// expired task may follow one that has run for longer.
     fn is_beyond_horizon(&self, lane: &LaneKeys, kv: &KeyValue) -> bool {
-        let position = lane.read_queued(&kv.key).map_or(0, |(_, position, _)| position);
-        kv.mod_revision > self.horizon && position > self.horizon.0.unsigned_abs()
+        let is_later = match lane.read_queued(&kv.key) {
+            Some((_, position, _)) => position > self.horizon.0.unsigned_abs(),
+            None => kv.key.starts_with(&lane.committed_lists()) && kv.key > lane.committed_list(self.horizon, "~"),
+        };
+        kv.mod_revision > self.horizon && is_later
     }
 }
 
@@ -90,8 +104,17 @@ pub fn divided(step: Txn) -> Vec<Txn> {
 pub(crate) fn delete(lane: &LaneKeys, state: &KeyValue) -> Txn {
     let mut success = vec![txn::delete(state.key.clone())];
     if let Some((_, _, id)) = lane.read_queued(&state.key) {
-        success.push(txn::delete(lane.payload(&id)));
-        success.push(txn::delete(lane.status(&id)));
+        success.extend([lane.payload(&id), lane.status(&id), lane.compact(&id)].map(txn::delete));
     }
     Txn { compares: vec![txn::is_changed_at(state.key.clone(), state.mod_revision)], success, failure: Vec::new() }
+}
+
+/// Deletes a list of compact tasks, and those of them that were committed with it.
+fn delete_listed(lane: &LaneKeys, list: &KeyValue) -> Txn {
+    let delete = |key: Bytes| {
+        let compares = vec![txn::is_changed_at(key.clone(), list.mod_revision)];
+        Op::Txn(Txn { compares, success: vec![txn::delete(key)], failure: Vec::new() })
+    };
+    let tasks = shared_claim::listed(list).map(|id| lane.compact(id));
+    txn::always(tasks.chain([list.key.clone()]).map(delete).collect())
 }

@@ -6,21 +6,23 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Engine, KeyValue, Machine, MemEngine, Op, OutcomeResult, Reject, Txn, TxnResult};
 
-use super::addition::{Addition, PAYLOAD_BYTES_MAX};
-use super::backlog::{self, Backlog};
+use super::addition::{Addition, Layout, Obstacle, PAYLOAD_BYTES_MAX, Step};
+use super::backlog::{Backlog, Count};
 use super::definition::{self, Refusal, Settings};
 use super::expiry::{self, PAGE_TASKS, Sweep};
 use super::status::{self, TaskStatus};
 use super::window::{TASKS_MAX, Window};
 use crate::keys::{self, Group, LaneKeys};
-use crate::record::{Holder, JobRecord, Slots};
-use crate::task::{self, Changes, IdleTask, Run};
-use crate::{Effect, End, PoolSet, StoreResponse, job, reaper, run_status, txn};
+use crate::reaper::Space;
+use crate::record::{Holder, JobRecord};
+use crate::task::{self, IdleTask, Run};
+use crate::{Changes, Effect, End, PoolSet, Query, StoreResponse, job, reaper, run_status, txn};
 
 struct Queue {
     engine: MemEngine,
     machine: Machine,
     window: Window,
+    layout: Layout,
 }
 
 fn lane() -> LaneKeys {
@@ -43,8 +45,8 @@ impl Queue {
     fn with(settings: &Settings) -> Self {
         let engine = MemEngine::new();
         let machine = Machine::open(&engine).unwrap();
-        let mut queue = Self { engine, machine, window: Window::new(lane(), 0, u64::MAX) };
-        queue.apply(definition::open("m", None, settings, 0).unwrap().unwrap());
+        let mut queue = Self { engine, machine, window: Window::new(lane(), 0, u64::MAX), layout: Layout::Compact };
+        queue.apply(definition::open("m", None, settings, queue.layout, 0).unwrap().unwrap());
         queue
     }
 
@@ -74,8 +76,20 @@ impl Queue {
         JobRecord::read(&self.stored(keys::job("m"))[0]).unwrap()
     }
 
-    fn add(&mut self, id: &str, now_ms: u64, delay_ms: u64) -> bool {
-        self.apply(addition(id, delay_ms).step(&self.record(), now_ms).unwrap()).1.succeeded
+    fn add(&mut self, id: &str, now_ms: u64, delay_ms: u64) {
+        self.apply(addition(id, delay_ms).step(&self.record(), self.layout, now_ms).unwrap());
+    }
+
+    /// Why the store rejects a request with one addition. The request must succeed if that is only a repetition.
+    fn obstacle(&mut self, mut request: Txn) -> Option<Obstacle> {
+        assert_eq!(self.try_apply(request.clone()).1, OutcomeResult::Rejected(Reject::KeyNotFound));
+        let step = Step::all(&mut request.success).remove(0);
+        let (_, result) = self.apply(step.request());
+        let obstacle = step.on_response(&result);
+        if obstacle == Some(Obstacle::SameTask) {
+            self.apply(request);
+        }
+        obstacle
     }
 
     fn due(&mut self, now_ms: u64) -> Vec<IdleTask> {
@@ -86,7 +100,7 @@ impl Queue {
 
     fn claim(&mut self) -> Option<Run> {
         let idle = self.due(1000).remove(0);
-        let holder = Holder { session: "s".into(), since_ms: 0, slots: Slots::default(), past: idle.past.clone() };
+        let holder = Holder { session: "s".into(), past: idle.past.clone(), ..Holder::default() };
         let (revision, result) = self.apply(task::claim(&lane(), &idle, &holder));
         task::claimed(&idle, &holder, revision, &result).unwrap()
     }
@@ -96,20 +110,23 @@ impl Queue {
     }
 
     fn status(&mut self, id: &str) -> TaskStatus {
-        let (_, result) = self.apply(status::request(&self.record(), id));
-        status::read(&self.record(), id, &result).unwrap().unwrap()
+        status::Lookup::new(&self.record(), id).run(|read| self.apply(read)).unwrap().unwrap()
     }
 }
 
 #[test]
 fn stored_keys_are_golden() {
     let mut queue = Queue::new();
+    queue.add("c", 10, 0);
+    queue.layout = Layout::General;
     queue.add("a/b", 10, 6);
     let text = |kv: &KeyValue| String::from_utf8([&kv.key[..], b" ", &kv.value[..]].concat()).unwrap();
     let stored: Vec<String> = queue.stored(keys::queue_prefix("m")).iter().map(text).collect();
     let expected = [
+        "sinew-jobs/m:0/m/i/c {\"state\":\"ready\",\"position\":10}\np",
         "sinew-jobs/m:0/m/lanes 1",
         "sinew-jobs/m:0/m/open ",
+        "sinew-jobs/m:0/m/q/000000000000000a/c ",
         "sinew-jobs/m:0/m/s/a/b {\"state\":\"delayed\",\"past\":{\"queued\":{\"id\":\"a/b\",\"position\":16}}}\n",
         "sinew-jobs/m:0/m/t/a/b p",
         "sinew-jobs/m:0/m/w/0000000000000010/a/b {}",
@@ -122,7 +139,8 @@ fn stored_keys_are_golden() {
 #[test]
 fn opening_changes_only_the_given_settings() {
     let mut queue = Queue::new();
-    let open = |queue: &Queue, settings: Settings| definition::open("m", Some(&queue.record()), &settings, 0);
+    let open =
+        |queue: &Queue, settings: Settings| definition::open("m", Some(&queue.record()), &settings, Layout::General, 0);
     let before = Settings::of(&queue.record().job);
     let step = open(&queue, Settings { tries: 2, ..Settings::default() }).unwrap().unwrap();
     queue.apply(step);
@@ -133,34 +151,60 @@ fn opening_changes_only_the_given_settings() {
 }
 
 #[test]
+fn lanes_change_only_while_the_queue_keeps_no_task() {
+    let mut queue = Queue::new();
+    let set_lanes = |queue: &mut Queue, lanes| {
+        let record = queue.record();
+        let step = definition::open("m", Some(&record), &Settings { lanes, ..Settings::default() }, Layout::Compact, 0);
+        definition::check_opened(&record, &queue.apply(step.unwrap().unwrap()).1)
+    };
+    let stale = addition("a", 0).step(&queue.record(), Layout::Compact, 0).unwrap();
+    assert_eq!(set_lanes(&mut queue, 3), Ok(()));
+    assert_eq!(queue.obstacle(txn::always(vec![Op::Txn(stale)])), Some(Obstacle::OtherQueue("m".to_owned())));
+    assert_eq!(set_lanes(&mut queue, 2), Ok(()));
+    assert_eq!(queue.stored(keys::queue_prefix("m")).len(), 4);
+    queue.add("a", 0, 0);
+    assert_matches!(set_lanes(&mut queue, 1), Err(Refusal::Precondition(_)));
+    assert_eq!(queue.record().lane_keys().len(), 2);
+}
+
+#[test]
 fn invalid_tasks_are_refused() {
     let record = Queue::new().record();
     let large = Addition { payload: vec![0; PAYLOAD_BYTES_MAX + 1].into(), ..addition("a", 0) };
     for invalid in [addition("", 0), addition("\n", 0), addition(&"a".repeat(129), 0), addition("a", u64::MAX), large] {
-        assert_matches!(invalid.step(&record, 0), Err(Refusal::Invalid(_)));
+        assert_matches!(invalid.step(&record, Layout::Compact, 0), Err(Refusal::Invalid(_)));
     }
 }
 
 #[test]
-fn a_repeated_id_adds_nothing_even_from_its_own_commit() {
-    let mut queue = Queue::new();
-    assert!(queue.add("a", 1, 0));
-    assert!(!queue.add("a", 2, 0));
-    let run = queue.claim().unwrap();
-    let ops = ["a", "b"].map(|id| Op::Txn(addition(id, 0).step(&queue.record(), 3).unwrap()));
-    assert!(queue.commit(&run, ops.into()));
-    assert!(!queue.add("a", 4, 0));
-    assert_eq!(ids(&queue.due(1000)), ["b"]);
-    assert_eq!(queue.status("a").result, "r");
-    let named = (run.index, run.token);
-    let (_, result) = queue.apply(run_status::request(&queue.record(), [named].into_iter()));
-    assert_eq!(run_status::read(&queue.record(), result)[&named].counts(), Some(true));
+fn a_repeated_id_adds_nothing_and_must_have_the_same_payload() {
+    let layouts = [Layout::General, Layout::Compact];
+    for (first, second) in layouts.into_iter().flat_map(|first| layouts.map(|second| (first, second))) {
+        let mut queue = Queue { layout: first, ..Queue::new() };
+        let repeat = |queue: &mut Queue, payload: &'static str| {
+            let step = Addition { payload: payload.into(), ..addition("a", 0) }.step(&queue.record(), second, 2);
+            queue.obstacle(txn::always(vec![Op::Txn(step.unwrap())]))
+        };
+        queue.add("a", 1, 0);
+        assert_eq!(repeat(&mut queue, "p"), Some(Obstacle::SameTask));
+        let run = queue.claim().unwrap();
+        let successor = addition("b", 0).step(&queue.record(), second, 3).unwrap();
+        assert!(queue.commit(&run, vec![Op::Txn(successor)]));
+        assert_eq!(repeat(&mut queue, "p"), Some(Obstacle::SameTask));
+        assert_matches!(repeat(&mut queue, "other"), Some(Obstacle::OtherTask(Refusal::IdTaken(_))));
+        assert_eq!(ids(&queue.due(1000)), ["b"]);
+        assert_eq!(queue.status("a").result, "r");
+        let named = (run.index, run.token);
+        let found = run_status::Lookup::new(&queue.record(), [named].into_iter()).run(|read| queue.apply(read));
+        assert_eq!(found[&named].counts(), Some(true));
+    }
 }
 
 #[test]
 fn an_addition_to_a_removed_queue_fails_the_whole_request() {
     let mut queue = Queue::new();
-    let step = addition("a", 0).step(&queue.record(), 0).unwrap();
+    let step = addition("a", 0).step(&queue.record(), queue.layout, 0).unwrap();
     queue.apply(job::remove(&queue.record(), 0));
     let (_, result) = queue.try_apply(txn::always(vec![txn::put("order".into(), Bytes::new()), Op::Txn(step)]));
     assert_eq!(result, OutcomeResult::Rejected(Reject::KeyNotFound));
@@ -177,9 +221,8 @@ fn tasks_are_found_in_due_order_also_behind_the_cursors() {
     assert_eq!(ids(&queue.due(100)), ["a", "b", "c", "ahead"]);
     assert_eq!(ids(&queue.due(101)), ["a", "b", "c", "later", "ahead"]);
     queue.claim().unwrap();
-    let (_, result) = queue.apply(backlog::request(&queue.record(), 100));
     let expected = Backlog { ready: 3, delayed: 1, running: 1, failed: 0, oldest_age_ms: 80 };
-    assert_eq!(backlog::read(&queue.record(), result, 100), expected);
+    assert_eq!(Count::new(&queue.record(), 100).run(|read| queue.apply(read)), expected);
 }
 
 #[test]
@@ -197,18 +240,18 @@ fn a_cancelled_run_is_noticed_and_cannot_commit_after_a_retry() {
     let mut queue = Queue::new();
     queue.add("a", 1, 0);
     let run = queue.claim().unwrap();
-    let cancel = queue.status("a").cancel(run.token).unwrap();
-    queue.apply(cancel);
+    let cancel = queue.status("a").cancel().unwrap();
+    let (cancelled, _) = queue.apply(cancel);
     assert_eq!(queue.status("a").state(1), Group::Cancelled);
     let scan = queue.window.scan(&mut std::iter::once(&run), 0, 1);
     let (_, result) = queue.apply(scan.request(&lane()));
-    assert_eq!(queue.window.read(&scan, result).unwrap().ended_runs, [(run.index, run.token)]);
+    assert_eq!(queue.window.read(&scan, result).unwrap().changed_runs, [(run.index, run.token, cancelled)]);
     let retry = queue.status("a").retry(2).unwrap();
     queue.apply(retry);
     let second = queue.claim().unwrap();
     assert!(!queue.commit(&run, Vec::new()));
     assert!(queue.commit(&second, Vec::new()));
-    assert_eq!(queue.status("a").cancel(second.token), None);
+    assert_eq!(queue.status("a").cancel(), None);
 }
 
 #[test]
@@ -283,7 +326,7 @@ fn a_sweep_passes_long_runs_and_keeps_a_task_that_is_retried_meanwhile() {
     let (long, short) = runs.split_at(PAGE_TASKS + 10);
     assert!(short.iter().all(|run| queue.commit(run, Vec::new())));
     queue.add("again", 0, 0);
-    let cancel = queue.status("again").cancel(Revision(1)).unwrap();
+    let cancel = queue.status("again").cancel().unwrap();
     let (horizon, _) = queue.apply(cancel);
     assert!(long.iter().all(|run| queue.commit(run, Vec::new())));
 
@@ -303,7 +346,7 @@ fn reap(queue: &mut Queue) -> Option<usize> {
     let mut prng = Prng::new(1);
     let record = queue.record();
     let (_, result) = queue.apply(reaper::scan(&record, &mut prng));
-    let steps = reaper::steps(&record, &reaper::Jobs::new(), result, 0, &mut prng).ok()?;
+    let steps = reaper::steps(&record, &reaper::Jobs::new(), result, Space::Ample, 0, &mut prng).ok()?;
     for step in &steps {
         queue.apply(step.clone());
     }

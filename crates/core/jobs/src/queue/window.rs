@@ -2,7 +2,8 @@
 //! past. A read from the start of the lane would step over the engine's tombstones of all claimed tasks.
 //!
 //! Invariant: every waiting task is at or after a cursor, is covered by the scan in flight, or has a change that the
-//! host has yet to report. In case a report is lost, the cursors return to the start periodically.
+//! host has yet to report. The exception are tasks whose last run was lost, which the pool remembers. In case a report
+//! is lost, the cursors return to the start periodically.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{Op, RangeRequest, RangeResult, Txn, TxnResult};
 
+use super::shared_claim;
 use crate::candidates::ScanResult;
 use crate::keys::{self, Group, LaneKeys};
 use crate::record::{Damaged, JobRecord};
@@ -138,26 +140,31 @@ impl Window {
         let mut scanned = ScanResult { job, is_open: !next().kvs.is_empty(), ..ScanResult::default() };
         for cursor in [&mut self.ready_from, &mut self.delayed_from] {
             let found = next();
-            if let Some(key) = resume_key(lane, &found) {
-                lower(cursor, key);
-            }
             let tasks = scanned.idle(lane, &found.kvs);
+            // The pool keeps the suspects. They start one at a time, and would otherwise hide the tasks behind them.
+            let first = tasks.iter().find(|idle| !idle.past.was_lost).map(|idle| idle.key(lane));
+            if let Some(key) = first.or_else(|| last_if_more(&found)) {
+                lower(cursor, &key);
+            }
             scanned.tasks.extend(tasks);
             scanned.has_more |= found.more;
         }
+        let suspects: Vec<_> = scanned.tasks.extract_if(.., |idle| idle.past.was_lost).collect();
         scanned.tasks.sort_by_key(|idle| idle.past.queued.as_ref().map(|queued| queued.position));
         // Beyond this length, one of the two ranges may have earlier tasks that were not read.
         scanned.has_more |= scanned.tasks.len() > TASKS_MAX;
         scanned.tasks.truncate(TASKS_MAX);
+        scanned.tasks.extend(suspects);
         let upcoming = next();
-        if let Some(key) = resume_key(lane, &upcoming) {
-            lower(&mut self.delayed_from, key);
+        let first = upcoming.kvs.iter().find(|kv| lane.read_queued(&kv.key).is_some()).map(|kv| kv.key.clone());
+        if let Some(key) = first.or_else(|| last_if_more(&upcoming)) {
+            lower(&mut self.delayed_from, &key);
         }
         scanned.next_due_ms = upcoming.kvs.iter().find_map(|kv| lane.read_queued(&kv.key)).map(|(_, due_ms, _)| due_ms);
         for (index, token, _) in &scan.runs {
             // A missing run would prove nothing, because the scan may be older than its claim.
-            if next().kvs.first().is_some_and(|status| status.mod_revision > *token) {
-                scanned.ended_runs.push((*index, *token));
+            if let Some(status) = next().kvs.first().filter(|status| status.mod_revision > *token) {
+                scanned.changed_runs.push((*index, *token, status.mod_revision));
             }
         }
         if scanned.tasks.is_empty() {
@@ -169,6 +176,11 @@ impl Window {
     /// Which of so many tasks to claim: the first, unless other pools compete for it.
     pub(crate) fn choose(&self, tasks: usize, prng: &mut Prng) -> usize {
         prng.below(tasks.clamp(1, self.spread) as u64) as usize
+    }
+
+    /// The most tasks of a shared claim. It fails if another pool takes any of them, so competing pools share less.
+    pub(crate) fn shared_max(&self) -> usize {
+        shared_claim::TASKS_MAX.div_ceil(self.spread)
     }
 
     pub(crate) fn on_claim(&mut self, has_succeeded: bool) {
@@ -197,11 +209,9 @@ impl QueueScan {
     }
 }
 
-/// Where the next scan must begin at the latest. It skips malformed keys, which could otherwise hide all tasks.
-fn resume_key<'a>(lane: &LaneKeys, found: &'a RangeResult) -> Option<&'a Bytes> {
-    let first_task = found.kvs.iter().find(|kv| lane.read_queued(&kv.key).is_some());
-    let resumed = if found.more { first_task.or(found.kvs.last()) } else { first_task };
-    resumed.map(|kv| &kv.key)
+/// Where the next scan begins if this one has found no task, so that malformed keys cannot hide all tasks.
+fn last_if_more(found: &RangeResult) -> Option<Bytes> {
+    if found.more { found.kvs.last().map(|kv| kv.key.clone()) } else { None }
 }
 
 fn lower(cursor: &mut Bytes, key: &Bytes) {

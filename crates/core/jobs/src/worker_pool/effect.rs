@@ -1,12 +1,10 @@
-//! The messages between a worker pool and its host: effects, store responses, and how runs end.
-
-use std::time::Duration;
+//! The messages between a worker pool and its host: effects and store responses.
 
 use base::Revision;
-use bytes::Bytes;
 use mvcc::{Txn, TxnResult};
 
-use crate::task::{Changes, Outcome, Run};
+use crate::attempts::End;
+use crate::task::{Outcome, Run};
 
 /// An action for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,17 +19,20 @@ pub enum Effect {
     CloseSession(String),
     /// Assign this run to a worker, and call `finished` on the pool when it ends.
     Start(Box<Run>),
-    /// Stop the worker, and call `finished` with [`End::Released`], or with [`End::interrupted`] for
-    /// [`StopReason::Closing`].
+    /// Stop the worker, and call `finished` with [`StopReason::end`].
     Stop(u32, Revision, StopReason),
     /// The final outcome of a report.
     Reported(u32, Revision, Outcome),
+    /// The report of this run waits for space in the store, for this reason.
+    Stalled(u32, Revision, String),
     /// A warning for the operator.
     Warn(String),
     /// No work remains, for this reason.
     Ended(String),
     /// The job has not ended, but this pool cannot work on it, for this reason.
     Abort(String),
+    /// The queue has other lanes now, so its workers need new pools.
+    Outdated,
 }
 
 /// Why a worker must stop.
@@ -49,37 +50,11 @@ pub enum StopReason {
     Closing,
 }
 
-/// How a run ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
-    /// With a result.
-    Done(Bytes, Changes),
-    /// With an error, and `true` if a retry would not help.
-    Failed(String, bool),
-    /// Without running: the task is released for another worker.
-    Released,
-    /// With an unknown outcome: the worker was lost.
-    Lost,
-}
-
-impl End {
-    /// The target could not be read. Another worker may succeed, unless the target cannot be a key: earlier releases
-    /// accepted such tasks.
+impl StopReason {
+    /// How the stopped run ends.
     #[must_use]
-    pub fn unread(task: &crate::Task) -> Self {
-        crate::input::check_target(task).map_or_else(|reason| Self::Failed(reason, true), |()| Self::Released)
-    }
-
-    /// The end of a run whose worker is shutting down. It counts as an attempt, since the task may have had its effect.
-    #[must_use]
-    pub fn interrupted() -> Self {
-        Self::Failed("its worker was stopped; it may have run".to_owned(), false)
-    }
-
-    /// The end of a run that exceeded `timeout`.
-    #[must_use]
-    pub fn late(timeout: Duration) -> Self {
-        Self::Failed(format!("no result within {timeout:?}"), false)
+    pub fn end(self) -> End {
+        if self == Self::Closing { End::Interrupted } else { End::Released }
     }
 }
 
@@ -90,6 +65,8 @@ pub enum StoreResponse {
     Done(Revision, TxnResult),
     /// The outcome is unknown, or the failure is transient.
     Unknown,
+    /// Not applied, because the store or a quota is full. A smaller request may succeed.
+    Full(String),
     /// Rejected permanently.
     Refused(String),
 }

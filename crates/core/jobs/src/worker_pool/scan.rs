@@ -8,11 +8,12 @@ use std::time::Duration;
 use base::Revision;
 use bytes::Bytes;
 
-use super::{CHECK_MS, Effect, End, SCAN_PAUSE_MS, Step, StopReason, StoreResponse, WorkerPool};
+use super::{CHECK_MS, Effect, SCAN_PAUSE_MS, Step, StopReason, StoreResponse, WorkerPool};
+use crate::attempts::End;
 use crate::candidates::{JobScan, ScanResult};
 use crate::queue::window::QueueScan;
 use crate::record::JobState;
-use crate::task::IdleTask;
+use crate::task::{Claim, IdleTask};
 
 /// How long a worker that times out a run itself has to report it.
 const LATE_GRACE_MS: u64 = 2000;
@@ -42,10 +43,14 @@ impl WorkerPool {
             // Other pools have probably claimed these. If not, the next scan finds them again.
             let changed = window.on_changes(keys);
             self.queue.retain(|idle| !changed.contains(&idle.index));
+            self.suspects.forget(&changed);
         }
     }
 
     pub(super) fn maybe_scan(&mut self, now_ms: u64) {
+        if self.suspects.take_missed() {
+            self.wake();
+        }
         if self.scan.is_some() || now_ms < self.resume_ms || self.is_closing && self.held.is_empty() {
             return;
         }
@@ -86,7 +91,7 @@ impl WorkerPool {
                 Scan::Job(scan) => scan.read(result, &mut self.prng),
                 Scan::Queue(scan) => self.window.as_mut().expect("the window has made the scan").read(&scan, result),
             },
-            StoreResponse::Done(..) | StoreResponse::Unknown => {
+            StoreResponse::Done(..) | StoreResponse::Unknown | StoreResponse::Full(_) => {
                 self.wake();
                 return self.wait(now_ms);
             }
@@ -120,19 +125,26 @@ impl WorkerPool {
             let Some(held) = self.held.get(&idle.index) else { continue };
             let token = held.run.token;
             if idle.changed > token && idle.past.id() == held.run.holder.past.id() {
-                self.stop_ended_runs(&[(idle.index, token)]);
+                self.stop_ended_run(idle.index, token);
             }
         }
     }
 
-    /// Stops the runs that have ended without this pool.
-    fn stop_ended_runs(&mut self, ended: &[(u32, Revision)]) {
-        for &(index, token) in ended {
-            let Some(held) = self.held.get_mut(&index) else { continue };
-            if held.run.token == token && held.end.is_none() && !held.is_stopping {
-                held.is_stopping = true;
-                self.effects.push(Effect::Stop(index, token, StopReason::Lost));
-            }
+    /// Handles a run of a queue whose status was written at this revision, after its claim.
+    fn on_changed_run(&mut self, index: u32, token: Revision, changed: Revision) {
+        match self.held.get(&index).filter(|held| held.run.token == token).map(|held| held.run.claim) {
+            Some(Claim::Own { created }) if changed > created => self.stop_ended_run(index, token),
+            // An adoption writes the status too. This one fails, and its response shows what has happened.
+            Some(Claim::Shared { .. }) => self.push_adoption(index),
+            Some(Claim::Own { .. }) | None => {}
+        }
+    }
+
+    /// Stops a run that has ended without this pool.
+    fn stop_ended_run(&mut self, index: u32, token: Revision) {
+        if let Some(held) = self.held.get_mut(&index).filter(|held| held.end.is_none() && !held.is_stopping) {
+            held.is_stopping = true;
+            self.effects.push(Effect::Stop(index, token, StopReason::Lost));
         }
     }
 
@@ -143,8 +155,12 @@ impl WorkerPool {
             self.over = Some("the job was removed".to_owned());
             (self.has_more, self.next_due_ms) = (false, None);
             self.queue.clear();
+            self.suspects.clear();
             return self.stop_all(StopReason::Lost);
         };
+        if job.job.more_lanes != self.record.job.more_lanes {
+            return self.effects.push(Effect::Outdated);
+        }
         self.record = job;
         match self.record.job.state {
             JobState::Removing if self.window.is_some() => {
@@ -159,12 +175,14 @@ impl WorkerPool {
             _ => self.over = None,
         }
         self.stop_lost_runs(&scanned.tasks);
-        self.stop_ended_runs(&scanned.ended_runs);
+        for &(index, token, changed) in &scanned.changed_runs {
+            self.on_changed_run(index, token, changed);
+        }
         self.taken.reset(&scanned, self.record.limit_in(&self.lane));
         for held in self.held.values() {
             self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
         }
-        for pending in self.steps.iter().chain(self.sent.values().flatten()) {
+        for pending in self.steps.iter().chain(&self.stalled).chain(self.sent.values().flatten()) {
             if let Step::Claim(idle, holder) = &pending.step {
                 self.taken.add(idle.past.key.as_ref(), holder.slots);
             }
@@ -175,13 +193,23 @@ impl WorkerPool {
         self.blocked_from = scanned.blocked_from;
         self.lowest = scanned.lowest;
         self.queue.clear();
-        if scanned.is_open && !self.is_closing {
-            let is_new = |idle: &IdleTask| !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
-            self.queue.extend(scanned.tasks.into_iter().filter(is_new));
+        // The scan of a job finds them again.
+        if self.window.is_none() {
+            self.suspects.clear();
+        }
+        let mut has_suspects = false;
+        for idle in scanned.tasks {
+            let is_new = !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
+            if idle.past.was_lost {
+                has_suspects = true;
+                self.suspects.insert(idle);
+            } else if is_new && scanned.is_open && !self.is_closing {
+                self.queue.push_back(idle);
+            }
         }
         let longer = (self.scan_pause_ms * 2).min(*SCAN_PAUSE_MS.end());
         self.scan_pause_ms = if self.queue.is_empty() { longer } else { *SCAN_PAUSE_MS.start() };
-        let is_stalled = !scanned.is_open || (self.has_more && self.queue.is_empty());
+        let is_stalled = !scanned.is_open || (self.has_more && self.queue.is_empty() && !has_suspects);
         if self.window.is_some() && !is_stalled {
             self.scan_pause_ms = QUEUE_SCAN_PAUSE_MS;
         }

@@ -2,63 +2,119 @@
 //!
 //! Invariant: pending steps come before new claims, and a new claim is made only for an idle worker.
 
-use base::Prng;
+use std::collections::BTreeMap;
+
+use base::Revision;
 use mvcc::Txn;
 
-use super::{Effect, End, PendingStep, Session, Step, WorkerPool};
+use super::{Effect, PendingStep, Session, Step, WorkerPool};
+use crate::attempts::{self, End};
 use crate::batch::{Batch, PARTS_MAX};
 use crate::candidates::Allocation;
 use crate::keys::State;
-use crate::record::{Holder, JobRecord, TaskHistory};
-use crate::task::{self, IdleTask};
+use crate::queue::shared_claim::{self, COMMITTED_MAX, SharedClaim};
+use crate::record::Holder;
+use crate::task::{self, IdleTask, Outcome};
 use crate::txn;
 
 /// One in this many claims goes to the lowest priority that has tasks.
 const LOWEST_EVERY: usize = 16;
-/// The error of a dismissed run that must not be repeated.
-const DISMISSED: &str = "its worker lost its lock or lacks a permission; it may have run";
+
+/// A request that is being built.
+#[derive(Default)]
+struct Request {
+    batch: Batch,
+    included: Vec<PendingStep>,
+    /// The IDs of the tasks that it commits in the compact form, by the tokens of their runs.
+    committed: BTreeMap<Revision, Vec<String>>,
+}
 
 impl WorkerPool {
     /// Sends the pending steps, and as many claims as fit. Returns whether anything was sent.
     pub(super) fn send(&mut self, now_ms: u64) -> bool {
-        let (mut batch, mut included) = (Batch::default(), Vec::new());
+        let unix_ms = self.unix_ms(now_ms);
+        let mut request = Request::default();
         for _ in 0..self.steps.len().min(2 * PARTS_MAX) {
-            if included.len() == PARTS_MAX {
+            if request.included.len() == PARTS_MAX {
                 break;
             }
-            let Some(pending) = self.steps.pop_front() else { break };
-            let Some(part) = self.part(&pending, self.unix_ms(now_ms)) else { continue };
-            if pending.alone && !batch.is_empty() || batch.add(part).is_err() {
+            let Some(mut pending) = self.steps.pop_front() else { break };
+            if pending.alone && !request.batch.is_empty() {
+                self.steps.push_back(pending);
+                continue;
+            }
+            let is_added = match self.add_compact_commit(&mut request, &pending.step) {
+                Some(is_added) => is_added,
+                None => {
+                    let Some(part) = self.part(&mut pending, unix_ms) else { continue };
+                    request.batch.add(part).is_ok()
+                }
+            };
+            if !is_added {
                 self.steps.push_back(pending);
                 continue;
             }
             let is_alone = pending.alone;
-            included.push(pending);
+            request.included.push(pending);
             if is_alone {
-                return self.write(batch, included);
+                return self.write(request);
             }
         }
-        while included.len() < PARTS_MAX
-            && let Some(step) = self.next_claim(self.unix_ms(now_ms))
-        {
-            let Step::Claim(idle, holder) = &step else {
-                self.push(step);
-                continue;
-            };
-            let common = task::may_claim(&self.lane, &holder.session);
-            let is_full = batch.add_shared(&common, task::claim(&self.lane, idle, holder)).is_err();
-            if is_full {
-                self.push(step);
-                break;
-            }
-            included.push(PendingStep { step, alone: false, shared: true });
-        }
-        !batch.is_empty() && self.write(batch, included)
+        self.add_claims(&mut request, unix_ms);
+        !request.batch.is_empty() && self.write(request)
     }
 
-    fn write(&mut self, batch: Batch, included: Vec<PendingStep>) -> bool {
+    /// Returns whether the step fits into the request, or `None` if it is not such a commit.
+    fn add_compact_commit(&mut self, request: &mut Request, step: &Step) -> Option<bool> {
+        let Step::Report(index) = step else { return None };
+        let held = self.held.get_mut(index).filter(|held| held.may_commit_compactly)?;
+        let Some(End::Done(result, changes)) = &held.end else { return None };
+        if self.is_dismissed {
+            return None;
+        }
+        let part = shared_claim::commit(&self.lane, &held.run, result, changes)?;
+        let listed = request.committed.entry(held.run.token).or_default();
+        if listed.len().is_multiple_of(COMMITTED_MAX) {
+            request.batch.reserve();
+        }
+        if request.batch.add(part).is_err() {
+            return Some(false);
+        }
+        listed.extend(held.run.holder.past.id().map(str::to_owned));
+        held.may_commit_compactly = false;
+        Some(true)
+    }
+
+    fn add_claims(&mut self, request: &mut Request, unix_ms: u64) {
+        let Session::Open(session) = self.session.clone() else { return };
+        let common = task::may_claim(&self.lane, &session);
+        while request.included.len() < PARTS_MAX
+            && let Some(step) = self.next_claim(&session, unix_ms)
+        {
+            let part = match &step {
+                Step::Claim(idle, holder) => task::claim(&self.lane, idle, holder),
+                Step::SharedClaim(claim) => claim.step(&self.lane),
+                _ => {
+                    self.push(step);
+                    continue;
+                }
+            };
+            if request.batch.add_shared(&common, part).is_err() {
+                return self.push(step);
+            }
+            request.included.push(PendingStep { shared: true, ..PendingStep::new(step) });
+        }
+    }
+
+    fn write(&mut self, Request { batch, included, committed }: Request) -> bool {
+        let mut txn = batch.into_txn();
+        for (token, ids) in committed {
+            for ids in ids.chunks(COMMITTED_MAX) {
+                txn.success.push(shared_claim::list_committed(&self.lane, token, self.prng.next_u64(), ids));
+            }
+        }
         self.next_batch += 1;
-        self.effects.push(Effect::Write(self.next_batch, batch.into_txn()));
+        self.effects.push(Effect::Write(self.next_batch, txn));
         self.sent.insert(self.next_batch, included);
         true
     }
@@ -69,6 +125,9 @@ impl WorkerPool {
 
     /// Takes the task whose turn it is out of the queue.
     fn next_task(&mut self) -> Option<IdleTask> {
+        if self.startable_suspects() > 0 {
+            return self.suspects.pop();
+        }
         if self.is_turn_of_lowest() && !self.queue.is_empty() {
             self.lowest.retain(|idle| !self.fresh.contains(&idle.index));
             if let Some(idle) = self.lowest.pop() {
@@ -83,20 +142,28 @@ impl WorkerPool {
     }
 
     /// The next task to try, with its slots.
-    fn next_claim(&mut self, unix_ms: u64) -> Option<Step> {
-        let Session::Open(session) = self.session.clone() else { return None };
+    fn next_claim(&mut self, session: &str, unix_ms: u64) -> Option<Step> {
         while self.free() > 0 {
             let idle = self.next_task()?;
-            if self.held.contains_key(&idle.index) || self.claiming.contains(&idle.index) {
+            if self.is_busy_with(idle.index) {
+                if idle.past.was_lost {
+                    self.suspects.on_missed();
+                }
                 continue;
+            }
+            if idle.past.was_lost && self.suspect_slots == 0 {
+                self.suspects.insert(idle);
+                continue;
+            }
+            let holder = Holder { session: session.to_owned(), since_ms: unix_ms, ..Holder::default() };
+            if idle.is_as_added && self.shared_claims.is_some() {
+                return Some(Step::SharedClaim(self.share_claim(idle, holder)));
             }
             match self.taken.take(&self.record, &idle, &mut self.prng) {
                 Allocation::Slots(slots) => {
-                    self.claims += 1;
-                    self.claiming.insert(idle.index);
-                    self.fresh.insert(idle.index);
-                    let holder = Holder { session, since_ms: unix_ms, slots, past: idle.past.clone() };
-                    return Some(Step::Claim(idle, holder));
+                    self.begin_claim(&idle);
+                    let past = idle.past.clone();
+                    return Some(Step::Claim(idle, Holder { slots, past, ..holder }));
                 }
                 Allocation::JobIsFull => {
                     if self.is_turn_of_lowest() {
@@ -113,52 +180,96 @@ impl WorkerPool {
         None
     }
 
-    /// The transaction for a step, or `None` if the step is obsolete.
-    fn part(&mut self, pending: &PendingStep, unix_ms: u64) -> Option<Txn> {
-        match &pending.step {
-            Step::Claim(idle, holder) => Some(task::claim_again(&self.lane, idle, holder)),
-            Step::SetAside(idle) => Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?)),
-            Step::Adopt(index, token, session) => {
-                let held = self.held.get(index).filter(|held| held.run.token == *token && held.end.is_none())?;
-                self.has_session(session).then(|| task::adopt(&self.lane, &held.run, session))
+    /// Claims a task together with as many of the following ones as may share the claim.
+    fn share_claim(&mut self, first: IdleTask, holder: Holder) -> SharedClaim {
+        self.begin_claim(&first);
+        let mut claim = SharedClaim { key: self.lane.shared_claim(self.prng.next_u64()), tasks: vec![first], holder };
+        while self.free() > 0
+            && let Some(window) = &self.window
+            && claim.tasks.len() < window.shared_max()
+        {
+            let at = window.choose(self.queue.len(), &mut self.prng);
+            let fits =
+                |idle: &IdleTask| idle.is_as_added && !self.is_busy_with(idle.index) && claim.has_space_for(idle);
+            if !self.queue.get(at).is_some_and(fits) {
+                break;
             }
-            Step::Report(index) => self.report(*index, unix_ms),
+            let Some(idle) = self.queue.remove(at) else { break };
+            self.begin_claim(&idle);
+            claim.tasks.push(idle);
+        }
+        claim
+    }
+
+    fn is_busy_with(&self, index: u32) -> bool {
+        self.held.contains_key(&index) || self.claiming.contains(&index)
+    }
+
+    fn begin_claim(&mut self, idle: &IdleTask) {
+        self.claims += 1;
+        self.claiming.insert(idle.index);
+        self.fresh.insert(idle.index);
+        if idle.past.was_lost {
+            self.suspect_slots -= 1;
+            self.suspects.claimed.insert(idle.index);
         }
     }
 
-    fn report(&mut self, index: u32, unix_ms: u64) -> Option<Txn> {
+    /// The transaction for a step, or `None` if the step is obsolete.
+    fn part(&mut self, pending: &mut PendingStep, unix_ms: u64) -> Option<Txn> {
+        let is_brief = pending.is_brief;
+        match &mut pending.step {
+            Step::Claim(idle, holder) => {
+                if is_brief {
+                    holder.past.abridge_error();
+                }
+                Some(task::claim_again(&self.lane, idle, holder))
+            }
+            Step::SharedClaim(claim) => Some(claim.step_again(&self.lane)),
+            Step::Close(key) => Some(txn::always(vec![txn::delete(key.clone())])),
+            Step::SetAside(idle) => {
+                if is_brief {
+                    idle.past.abridge_error();
+                }
+                Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?))
+            }
+            Step::Adopt(index, token, session) => {
+                let has_session = self.has_session(session);
+                let held = self.held.get_mut(index).filter(|held| held.run.token == *token && held.end.is_none())?;
+                if is_brief {
+                    held.run.holder.past.abridge_error();
+                }
+                has_session.then(|| task::adopt(&self.lane, &held.run, session))
+            }
+            Step::Report(index) => self.report(*index, is_brief, unix_ms),
+        }
+    }
+
+    fn report(&mut self, index: u32, is_brief: bool, unix_ms: u64) -> Option<Txn> {
         let held = self.held.get_mut(&index)?;
         let end = held.end.as_mut()?;
         // This cannot happen earlier, because the response to a report in flight is parsed according to its end.
         if self.is_dismissed && matches!(end, End::Done(..) | End::Failed(..)) {
-            held.is_refused |= matches!(end, End::Done(..));
-            *end =
-                if self.record.job.rules.tries > 1 { End::Released } else { End::Failed(DISMISSED.to_owned(), true) };
+            if matches!(end, End::Done(..)) {
+                held.refusal = Some(Outcome::Refused);
+            }
+            *end = End::Interrupted;
         }
-        let mut past = held.run.holder.past.clone();
-        let to = match &*end {
-            End::Done(result, changes) => return Some(task::commit(&self.lane, &held.run, result, changes)),
-            End::Released => State::Ready { priority: past.priority },
-            End::Failed(error, is_final) => {
-                past.errors = past.errors.saturating_add(1);
-                past.error = task::shortened(error);
-                if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) }
-            }
-            End::Lost => {
-                past.losses = past.losses.saturating_add(1);
-                task::LOST.clone_into(&mut past.error);
-                after(&self.record, &past, unix_ms, &mut self.prng)
-            }
-        };
+        if is_brief {
+            held.run.holder.past.abridge_error();
+        }
+        if let End::Done(result, changes) = end {
+            return Some(task::commit(&self.lane, &held.run, result, changes));
+        }
+        let (to, mut past) =
+            attempts::after(&self.record.job, &held.run.holder.past, end, unix_ms, self.prng.next_u64());
+        if is_brief {
+            past.abridge_error();
+        }
         let mut report = task::abandon(&self.lane, &held.run, &to, &past);
-        if held.is_refused {
-            report.failure.insert(0, txn::get(held.run.committed_key(&self.lane)));
+        if held.refusal.is_some() {
+            report.failure.extend(task::read_outcome(&self.lane, &held.run));
         }
         Some(report)
     }
-}
-
-fn after(record: &JobRecord, past: &TaskHistory, unix_ms: u64, prng: &mut Prng) -> State {
-    let rules = &record.job.rules;
-    task::after_failure(past, rules.tries, rules.pause_ms, unix_ms, prng.next_u64())
 }

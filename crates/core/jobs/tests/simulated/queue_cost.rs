@@ -2,10 +2,10 @@
 //!
 //! The first claim of a pool is measured apart, because its scan begins at the start and passes all tombstones.
 
-use jobs::queue::addition::Addition;
+use jobs::queue::addition::{Addition, Layout};
 use jobs::queue::definition::{self, Settings};
-use jobs::queue::{backlog, status};
-use jobs::{Changes, Effect, End, JobRecord, LaneKeys, Run, StoreResponse, WorkerPool, keys, txn};
+use jobs::queue::{backlog, expiry, status};
+use jobs::{Changes, Effect, End, JobRecord, LaneKeys, Query, Run, StoreResponse, WorkerPool, keys, txn};
 use mvcc::{Op, Txn};
 
 use crate::meter::Meter;
@@ -48,7 +48,11 @@ impl Queue {
     fn new() -> Self {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         store.meter = Some(Meter::default());
-        store.apply(definition::open(NAME, None, &Settings::default(), 0).expect("valid").expect("a new queue"));
+        store.apply(
+            definition::open(NAME, None, &Settings::default(), Layout::Compact, 0)
+                .expect("valid")
+                .expect("a new queue"),
+        );
         let record = JobRecord::read(&store.get(keys::job(NAME)).expect("a queue")).expect("readable");
         Self { store, record, now_ms: 1000, added: 0 }
     }
@@ -58,7 +62,9 @@ impl Queue {
     }
 
     fn pool(&self) -> WorkerPool {
-        WorkerPool::new(self.record.clone(), self.record.lane_of(0), 1, POLL_INTERVAL_MS)
+        let mut pool = WorkerPool::new(self.record.clone(), self.record.lane_of(0), self.now_ms, POLL_INTERVAL_MS);
+        pool.share_claims();
+        pool
     }
 
     fn add(&mut self, tasks: usize, delay_ms: u64) -> Vec<String> {
@@ -67,7 +73,7 @@ impl Queue {
         for _ in 0..tasks {
             self.added += 1;
             let addition = Addition { id: format!("{:032x}", self.added), payload: "payload".into(), delay_ms };
-            steps.push(Op::Txn(addition.step(&self.record, self.now_ms).expect("valid")));
+            steps.push(Op::Txn(addition.step(&self.record, Layout::Compact, self.now_ms).expect("valid")));
             ids.push(addition.id);
         }
         self.store.apply(txn::always(steps));
@@ -77,9 +83,8 @@ impl Queue {
     fn cancel(&mut self, ids: &[String]) {
         let mut steps = Vec::new();
         for id in ids {
-            let (revision, result) = self.store.apply(status::request(&self.record, id));
-            let task = status::read(&self.record, id, &result).expect("readable").expect("a task");
-            steps.extend(task.cancel(revision).map(Op::Txn));
+            let task = status::Lookup::new(&self.record, id).run(|read| self.store.apply(read));
+            steps.extend(task.expect("readable").expect("a task").cancel().map(Op::Txn));
         }
         self.store.apply(txn::always(steps));
     }
@@ -93,7 +98,7 @@ impl Queue {
         for run in runs {
             pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
         }
-        self.run_until(pool, WorkerPool::is_done);
+        self.run_until(pool, |pool| pool.busy() == 0);
         rows
     }
 
@@ -159,7 +164,7 @@ fn cost(filling: Filling, tasks: usize) -> Cost {
     let first_claim = claim();
     let further_claims = std::iter::repeat_with(claim).take(CLAIMS).sum();
     let before = queue.rows();
-    queue.store.apply(backlog::request(&queue.record, queue.now_ms));
+    backlog::Count::new(&queue.record, queue.now_ms).run(|read| queue.store.apply(read));
     Cost { first_claim, further_claims, backlog: queue.rows() - before }
 }
 
@@ -183,6 +188,27 @@ fn check(tasks: usize) -> String {
 #[test]
 fn a_claim_reads_no_more_rows_in_a_longer_queue() {
     check(5000);
+}
+
+#[test]
+fn the_life_of_a_task_takes_fewer_than_six_key_changes() {
+    const TASKS: usize = 640;
+    let mut queue = Queue::new();
+    let mut pool = queue.pool();
+    let before = queue.store.key_changes;
+    for _ in 0..TASKS / 64 {
+        queue.add(64, 0);
+        queue.work(&mut pool, 64);
+    }
+    queue.run_until(&mut pool, WorkerPool::is_done);
+    let mut sweep = expiry::Sweep::new(&queue.record, base::Revision(i64::MAX));
+    while let Some(read) = sweep.request() {
+        let step = sweep.step(queue.store.apply(read).1);
+        queue.store.apply(step.unwrap_or_default());
+    }
+    assert_eq!(queue.store.range(&txn::first_of(pool.lane().all(), 0)).len(), 2, "only the keys of the lane are left");
+    let changes = queue.store.key_changes - before;
+    assert!((5 * TASKS..11 * TASKS / 2).contains(&changes), "{changes} changes for {TASKS} tasks");
 }
 
 #[test]

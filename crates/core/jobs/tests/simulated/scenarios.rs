@@ -105,7 +105,9 @@ impl Stage {
             let (jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
             for record in jobs.values() {
                 let (_, scanned) = self.store.apply(reaper::scan(record, &mut prng));
-                for step in reaper::steps(record, &jobs, scanned, self.now_ms, &mut prng).expect("readable") {
+                for step in reaper::steps(record, &jobs, scanned, reaper::Space::Ample, self.now_ms, &mut prng)
+                    .expect("readable")
+                {
                     self.store.apply(step);
                 }
             }
@@ -209,7 +211,7 @@ fn a_pool_keeps_a_run_whose_adoption_got_no_response() {
 
 #[test]
 fn a_dismissed_pool_uses_up_no_attempt_unless_a_task_must_not_run_twice() {
-    for end in [End::Done("".into(), Changes::default()), End::interrupted()] {
+    for end in [End::Done("".into(), Changes::default()), End::Interrupted] {
         for tries in [1, 2] {
             let mut stage = Stage::new();
             stage.submit("a", Rules { tries, ..Rules::default() }, &[0]);
@@ -342,7 +344,7 @@ fn a_full_pool_notices_the_end_and_ignores_a_new_job_of_the_same_name() {
 
 #[test]
 fn a_refused_result_counts_if_an_earlier_attempt_commits_it_before_the_run_ends() {
-    for (is_overtaken, outcome) in [(false, Outcome::Refused), (true, Outcome::Done(None))] {
+    for (is_overtaken, outcome) in [(false, Outcome::Conflict), (true, Outcome::Done(None))] {
         let mut stage = Stage::new();
         stage.submit("a", Rules::default(), &[0]);
         let mut pool = stage.pool("a");

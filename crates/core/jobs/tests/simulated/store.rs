@@ -39,6 +39,7 @@ pub(crate) struct Store {
     pub(crate) violations: Vec<String>,
     /// The keys that have changed since this set was last emptied.
     pub(crate) changed: BTreeSet<Bytes>,
+    pub(crate) key_changes: usize,
     pub(crate) meter: Option<Meter>,
 }
 
@@ -55,6 +56,7 @@ impl Store {
             holders: BTreeMap::new(),
             violations: Vec::new(),
             changed: BTreeSet::new(),
+            key_changes: 0,
             meter: None,
         }
     }
@@ -80,6 +82,7 @@ impl Store {
         self.engine.write(batch).expect("memory");
         for change in changes {
             self.watch(&change.events);
+            self.key_changes += change.events.len();
             self.changed.extend(change.events.iter().map(|event| event.kv.key.clone()));
         }
         match outcome.result {

@@ -15,7 +15,7 @@ use jobs::record::{Rules, Task};
 use jobs::run_status::{self, RunStatus};
 use jobs::worker_pool::StoreResponse;
 use jobs::{
-    Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, Outcome, PoolSet, job, reaper, txn, verify,
+    Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, Outcome, PoolSet, Query, job, reaper, txn, verify,
 };
 use mvcc::{Txn, TxnResult};
 
@@ -152,6 +152,10 @@ impl World {
         let record = self.record();
         let poll_interval_ms = if record.job.is_queue() { END_MS } else { 1000 };
         let mut pools = PoolSet::new(&[record], self.prng.next_u64(), poll_interval_ms);
+        // Some processes run commands, whose fences need a key for each run.
+        if self.prng.below(4) > 0 {
+            pools.share_claims();
+        }
         pools.add_workers(WORKERS);
         self.processes.insert(id, Process { pools, paused_until: 0 });
         self.at(0, Event::Poll(id));
@@ -279,16 +283,19 @@ impl World {
                 }
             }
             Effect::Stop(index, token, _) => self.at(1, Event::Work(id, index, token, End::Released)),
-            Effect::Reported(index, token, Outcome::Lost | Outcome::Refused) => self.refused.push((index, token)),
+            Effect::Reported(index, token, Outcome::Lost | Outcome::Conflict | Outcome::Refused) => {
+                self.refused.push((index, token))
+            }
             Effect::Reported(..) | Effect::Ended(_) => {}
-            Effect::Warn(text) | Effect::Abort(text) => panic!("{text}"),
+            other @ (Effect::Warn(_) | Effect::Abort(_) | Effect::Stalled(..) | Effect::Outdated) => {
+                panic!("{other:?}")
+            }
         }
     }
 
     fn run_status(&mut self, index: u32, token: Revision) -> RunStatus {
-        let record = self.record();
-        let (_, result) = self.store.apply(run_status::request(&record, [(index, token)].into_iter()));
-        run_status::read(&record, result).remove(&(index, token)).unwrap_or(RunStatus::Lost)
+        let lookup = run_status::Lookup::new(&self.record(), [(index, token)].into_iter());
+        lookup.run(|read| self.store.apply(read)).remove(&(index, token)).unwrap_or(RunStatus::Lost)
     }
 
     fn work(&mut self, index: u32, token: Revision) -> End {
@@ -347,7 +354,8 @@ impl World {
         if reaper::may_need_work(&record) {
             let (_, result): (_, TxnResult) = self.store.apply(reaper::scan(&record, &mut self.prng));
             let jobs = reaper::Jobs::new();
-            let steps = reaper::steps(&record, &jobs, result, self.now, &mut self.prng).expect("readable");
+            let steps = reaper::steps(&record, &jobs, result, reaper::Space::Ample, self.now, &mut self.prng)
+                .expect("readable");
             for step in steps {
                 // It may be late, or get lost.
                 self.send((0, 0, Some(0)), step);

@@ -286,8 +286,8 @@ impl fmt::Display for Finding {
             Self::Busy(partition, percent) => write!(out, "partition {partition} serves {percent}% of the requests"),
             Self::LargeKey(partition) => write!(
                 out,
-                "partition {partition} is not split, because one key or lane of jobs has most of its data: divide that \
-                 among several keys or lanes"
+                "partition {partition} is not split, because one key or lane of jobs has most of its data: use \
+                 several keys, a queue with a shorter --keep, or a new job or queue with several lanes"
             ),
             Self::HotKey(partition) => write!(
                 out,

@@ -304,6 +304,7 @@ mod tests {
 
     use super::*;
     use crate::client_port::connection;
+    use crate::client_port::ping_timer::PingTimer;
 
     /// `http://127.0.0.1:2379/` in the Huffman code, as the Go client sends it.
     const CODED: [u8; 16] =
@@ -329,7 +330,7 @@ mod tests {
             async { Ok::<_, !>(Response::new(Full::<Bytes>::default())) }
         });
         let io = TokioIo::new(tokio::io::join(AnyAuthority::new(reader), writer));
-        let builder = connection::builder(100, ClientPing::default());
+        let builder = connection::builder(100, ClientPing::default(), PingTimer::default());
         let serving = tokio::spawn(async move { builder.serve_connection(io, service).await });
         let (mut responses, mut near) = tokio::io::split(near);
         let listening = tokio::spawn(async move { responses.read_to_end(&mut Vec::new()).await });

@@ -16,6 +16,7 @@ use member::shared::port::PortProtocol;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_port::authority::AnyAuthority;
+use crate::client_port::ping_timer::PingTimer;
 use crate::client_port::presence::{Monitored, Presence};
 
 /// A connection must send its first bytes, and complete a TLS handshake, in this time.
@@ -79,12 +80,12 @@ pub(crate) fn wants_tls(first: &[u8]) -> Vec<u8> {
 }
 
 /// Serves HTTP/2 and HTTP/1 connections, with up to `streams_max` calls at a time on each.
-pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecutor> {
+pub(crate) fn builder(streams_max: u32, ping: ClientPing, ping_timer: PingTimer) -> Builder<TokioExecutor> {
     let stream_window = if memory::is_scarce() { STREAM_WINDOW_LIMITED } else { STREAM_WINDOW };
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(ping_timer)
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(CANCELLED_AHEAD_MAX)
         .max_local_error_reset_streams(REFUSED_STREAMS_MAX)

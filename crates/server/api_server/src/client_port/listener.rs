@@ -29,6 +29,7 @@ use tracing::{debug, warn};
 use crate::client_port::admission::{Admission, Sender, Verdict};
 use crate::client_port::body::RequestBody;
 use crate::client_port::connection_limit::Permits;
+use crate::client_port::ping_timer::PingTimer;
 use crate::client_port::service::{Responding, Service};
 use crate::client_port::{connection, console_calls, json_calls, large_response};
 use crate::{console, gateway};
@@ -137,13 +138,15 @@ async fn connection(
         debug!(%address, ?name, "a client with a certificate has connected");
     }
     super::planted::maybe_leak();
-    let builder = connection::builder(streams_max, services.common().client_ping);
+    let ping_timer = PingTimer::default();
+    let builder = connection::builder(streams_max, services.common().client_ping, ping_timer.clone());
     let connected = services.common().clients.connected(address);
     let connection = Arc::clone(&connected.connection);
     let sender = Sender { address, uses_tls: matches!(stream, Socket::Secure(_)), is_local };
     let (io, presence) = connection::io(stream);
     let service = service_fn(|mut request: Request<Incoming>| {
         services.identify(&mut request, address, certificate.as_ref());
+        ping_timer.on_call(request.uri().path());
         if request.version() < Version::HTTP_2 {
             request.extensions_mut().insert(presence.clone());
         }

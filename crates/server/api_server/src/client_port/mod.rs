@@ -35,6 +35,7 @@ mod large_response;
 pub mod listener;
 mod messages;
 pub mod open_calls;
+mod ping_timer;
 mod planted;
 mod presence;
 pub mod probes;

@@ -48,14 +48,14 @@ impl pb::commits_server::Commits for CommitsService {
         let context = context.with_response_permit();
         let fences = Fences::read(request.metadata())?;
         let pb::CommitRequest { record, txn } = request.into_inner();
-        let mut txn = convert::txn_request(txn.unwrap_or_default()).map_err(Error::from)?;
-        let expanded = self.additions.expand(&context, &mut txn.success).await?;
-        let committed = self.commits.commit(&context, txn, record.unwrap_or_default(), &fences).await;
+        let txn = convert::txn_request(txn.unwrap_or_default()).map_err(Error::from)?;
+        let record = record.unwrap_or_default();
+        let send = |txn| self.commits.commit(&context, txn, record.clone(), &fences);
+        let committed = self.additions.execute(&context, txn, send).await;
         let (revision, result, ticket) = match committed {
             Err(Error::Rejected(Reject::RecordExpired)) => return Ok(not_executed(pb::CommitStatus::StaleTicket)),
             Err(Error::Rejected(Reject::RecordUsed)) => return Ok(not_executed(pb::CommitStatus::Unknown)),
-            Err(error) => return Err(self.additions.explain(&expanded, error).await.into()),
-            Ok(committed) => committed,
+            committed => committed?,
         };
         let response = pb::CommitResponse {
             header: self.state.header(revision),

@@ -127,7 +127,7 @@ impl pb::kv_server::Kv for KvService {
         let context = self.authorizer.context(&request).for_txn(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let fences = Fences::read(&metadata)?;
-        let mut txn = convert::txn_request(request).map_err(Error::from)?;
+        let txn = convert::txn_request(request).map_err(Error::from)?;
         let wrote = !txn.is_read_only();
         // A fence is never checked against stale state.
         if !wrote && fences.is_empty() {
@@ -136,16 +136,14 @@ impl pb::kv_server::Kv for KvService {
             return Ok(with_permit(convert::txn_response(self.state.header(revision), result), permit));
         }
         let context = context.for_write(&metadata)?.with_response_permit();
-        let expanded = self.additions.expand(&context, &mut txn.success).await?;
-        let executed = if fences.is_empty() {
-            self.kv.txn(&context, txn).await
-        } else {
-            self.kv.fenced_txn(&context, txn, &fences).await
+        let send = |txn| async {
+            if fences.is_empty() {
+                self.kv.txn(&context, txn).await
+            } else {
+                self.kv.fenced_txn(&context, txn, &fences).await
+            }
         };
-        let (revision, result) = match executed {
-            Ok(executed) => executed,
-            Err(error) => return Err(self.additions.explain(&expanded, error).await.into()),
-        };
+        let (revision, result) = self.additions.execute(&context, txn, send).await?;
         let response = convert::txn_response(self.state.header(revision), result);
         // If the response does not fit, the write was applied nevertheless, and the error must report that.
         self.permitted(&context, response)

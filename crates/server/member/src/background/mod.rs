@@ -1,6 +1,6 @@
 //! A member's background tasks. They run on the first client thread.
 //!
-//! - `auto_compaction`: how long history is retained.
+//! - `auto_compaction`, `quota_compaction`: how long history is retained.
 //! - `quota_alarm`, `quota_advice`: the alarm of the storage quota, and an early warning.
 //! - `quota_usage`: measures the prefixes that have quotas.
 //! - `member_comparison`: corruption checks. `repair`: what a member does about a damaged engine.
@@ -35,6 +35,7 @@ mod old_leader;
 mod peer_address;
 mod quota_advice;
 mod quota_alarm;
+mod quota_compaction;
 mod quota_usage;
 mod readiness;
 mod repair;
@@ -71,6 +72,8 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     spawn_duty(state, Arc::clone(&path.members).promote_new_members(stop.clone()));
     if let Some(policy) = config.auto_compaction {
         spawn_duty(state, auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
+    } else if !config.keeps_history {
+        spawn_duty(state, quota_compaction::QuotaCompaction::new(path).run(stop.clone()));
     }
     if let Some(interval) = config.corrupt_check_interval {
         spawn_duty(state, member_comparison::Comparer::new(path).run(interval, stop.clone()));

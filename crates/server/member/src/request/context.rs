@@ -15,6 +15,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use base::{Ack, Consistency};
+use mvcc::Put;
 use tonic::metadata::MetadataMap;
 use txn::CommitProtocol;
 
@@ -36,8 +37,8 @@ pub struct Context {
     pub(super) commit_protocol: Option<CommitProtocol>,
     /// Lifts the default of `--max-txn-ops`.
     pub(super) is_large_txn: bool,
-    /// Whether a put of this key is exempt from the quotas of prefixes.
-    pub(super) is_exempt_key: fn(&[u8]) -> bool,
+    /// Whether a put is exempt from the quotas of prefixes.
+    pub(super) is_exempt_put: fn(&Put) -> bool,
     /// Receives the memory that a write reserves to read its response.
     pub(super) response_permit: Option<ResponsePermit>,
 }
@@ -64,7 +65,7 @@ impl Context {
             ack: Ack::Majority,
             commit_protocol: None,
             is_large_txn: false,
-            is_exempt_key: |_| false,
+            is_exempt_put: |_| false,
             response_permit: None,
         }
     }
@@ -75,10 +76,16 @@ impl Context {
         Self { requester: Requester::Internal, ..self }
     }
 
-    /// Exempts some keys from the quotas of prefixes. The client must not be able to write them at will.
+    /// Exempts some puts from the quotas of prefixes. The client must not be able to make them at will.
     #[must_use]
-    pub fn with_exempt_keys(self, is_exempt_key: fn(&[u8]) -> bool) -> Self {
-        Self { is_exempt_key, ..self }
+    pub fn with_exempt_puts(self, is_exempt_put: fn(&Put) -> bool) -> Self {
+        Self { is_exempt_put, ..self }
+    }
+
+    /// The context of transactions that have the limits of those of the libraries.
+    #[must_use]
+    pub fn with_large_txns(self) -> Self {
+        Self { is_large_txn: true, ..self }
     }
 
     /// The context of a write whose response may be large; see [`super::read_limits::ReadPermits::response_permit`].

@@ -20,7 +20,7 @@ pub(super) async fn check(reader: &Reader, context: &Context, command: &Command)
     }
     let (state, mut covered) = (&reader.state, Vec::new());
     accesses::puts(command, &mut |put| covered.push((put, state.limits.exceeded_at(&put.key))));
-    covered.retain(|(put, quotas)| !put.ignore_value && !quotas.is_empty() && !(context.is_exempt_key)(&put.key));
+    covered.retain(|(put, quotas)| !put.ignore_value && !quotas.is_empty() && !(context.is_exempt_put)(put));
     if covered.is_empty() {
         return Ok(());
     }

@@ -200,8 +200,9 @@ fn describe(stored: Replication, standby_since: Option<u64>, now_ms: u64) -> pb:
         pb::CopyProgress { archive, revision: revision.0, lag_ms, lag_ms_max, problem, failure, source_history_id }
     };
     let unreported = |unix_ms| CopyProgress { revision: Revision(0), unix_ms, lag_ms_max: FIRST_REPORT_MS_MAX };
+    let backups = stored.backups.into_iter().filter(|(name, _)| !name.starts_with(api::STANDBY_COPY_PREFIX));
     pb::ReplicationStatusResponse {
-        backups: stored.backups.into_iter().map(|(archive, progress)| copy(archive, progress)).collect(),
+        backups: backups.map(|(archive, progress)| copy(archive, progress)).collect(),
         standby: standby_since.map(|since| copy(String::new(), stored.standby.unwrap_or(unreported(since)))),
         fenced_for: stored.fenced_for.unwrap_or(0),
         history_id: stored.history.map_or(0, HistoryId::get),

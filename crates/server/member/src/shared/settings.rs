@@ -30,7 +30,8 @@ impl Settings {
     /// The settings of this process.
     pub fn of(config: &Config) -> Self {
         let (mode, retention) = match config.auto_compaction {
-            None => ("periodic", String::from("0")),
+            None if config.keeps_history => ("periodic", String::from("0")),
+            None => ("periodic", String::from("none")),
             Some(AutoCompaction::Periodic(period)) => ("periodic", duration(period)),
             Some(AutoCompaction::Revisions(count)) => ("revision", count.to_string()),
         };

@@ -224,7 +224,10 @@ pub(crate) async fn run(
         BackupCommand::Serve(arguments) => seed::run(arguments, snapshots).await,
         BackupCommand::Prune(arguments) => prune::command(arguments, snapshots, is_json, out).await,
         BackupCommand::Forget(it) => {
-            let archive = Location::parse(&it.archive).map_err(Failure::Usage)?.to_string();
+            let archive = match it.archive.starts_with(api::STANDBY_COPY_PREFIX) {
+                true => it.archive.clone(),
+                false => Location::parse(&it.archive).map_err(Failure::Usage)?.to_string(),
+            };
             Client::new(&settings).call(Kind::Write, ForgetBackupRequest { archive: archive.clone() }).await?;
             Ok(writeln!(out, "The backup to {archive} is forgotten, until a `sinew backup run` reports it again")?)
         }

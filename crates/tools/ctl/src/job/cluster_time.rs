@@ -22,7 +22,7 @@ pub(super) async fn synchronize(connection: &Connection) -> Result<bool, Failure
     if let Some((unix_ms, _)) = LAST_READING.lock().filter(|(_, at)| at.elapsed() < READING_TTL) {
         return Ok(unix_ms.is_some());
     }
-    let unix_ms = connection.time().await?;
+    let unix_ms = connection.time().await?.map(|time| time.unix_ms);
     *LAST_READING.lock() = Some((unix_ms, Instant::now()));
     Ok(unix_ms.is_some())
 }

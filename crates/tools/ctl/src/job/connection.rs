@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb::{LeaseRevokeRequest, TxnResponse, WatchCreateRequest};
-use api::sinew::v1::TimeRequest;
+use api::sinew::v1::{TimeRequest, TimeResponse};
 use base::Revision;
 use bytes::Bytes;
 use connect::server_error::ServerError;
@@ -20,6 +20,7 @@ use sinew_client::raw::history::{Dependency, Epoch};
 use sinew_client::raw::lease::KeptLease;
 use sinew_client::raw::{self, Call, CallError, Feature, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
 use tokio::time::{Instant, sleep};
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::convert;
@@ -79,7 +80,10 @@ impl Connection {
     /// Like [`Self::send`], but a lost fence or a missing permission is an error, with the message for a worker.
     /// A denied result is only refused; see [`jobs::WorkerPool::writes_result`].
     pub(super) async fn send_for_worker(&self, txn: &Txn, has_result: bool) -> Result<StoreResponse, String> {
-        match self.shared.call(&self.options(Kind::Write), convert::request(txn)).await {
+        let mut call = self.options(Kind::Write);
+        // As in the transactions of the libraries. A server that ignores it rejects a large one.
+        call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
+        match self.shared.call(&call, convert::request(txn)).await {
             Err(error) if error.cause.has_code(ErrorCode::FenceLost) => Err(error.cause.to_string()),
             Err(error) if !has_result && error.cause.server_error() == Some(ServerError::PermissionDenied) => {
                 Err(format!("{}: {}", error.cause, jobs::worker_pool::PERMISSIONS))
@@ -105,8 +109,12 @@ impl Connection {
                 StoreResponse::Refused(error.cause.to_string())
             }
             Err(error) => {
+                let is_full = error.cause.server_error() == Some(ServerError::NoSpace)
+                    || error.cause.has_code(ErrorCode::QuotaExceeded);
+                let response =
+                    if is_full { StoreResponse::Full(error.cause.to_string()) } else { StoreResponse::Unknown };
                 *self.last_error.lock() = error.into();
-                StoreResponse::Unknown
+                response
             }
         }
     }
@@ -130,11 +138,11 @@ impl Connection {
         }
     }
 
-    /// The cluster's time in Unix milliseconds; `None` if the server has no job service.
-    pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
+    /// The cluster's time and version; `None` if the server has no job service.
+    pub(super) async fn time(&self) -> Result<Option<TimeResponse>, Failure> {
         match self.shared.call(&Call { is_persistent: true, ..self.options(Kind::Read) }, TimeRequest {}).await {
             Err(error) if error.cause.status().map(Status::code) == Some(Code::Unimplemented) => Ok(None),
-            response => Ok(Some(response?.unix_ms)),
+            response => Ok(Some(response?)),
         }
     }
 

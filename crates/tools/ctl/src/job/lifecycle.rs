@@ -53,7 +53,7 @@ pub(super) async fn round(connection: &Connection, known: &JobRecord, prng: &mut
             jobs.insert(name.clone(), other);
         }
     }
-    let steps = reaper::steps(known, &jobs, result, now_ms(), prng);
+    let steps = reaper::steps(known, &jobs, result, reaper::Space::Ample, now_ms(), prng);
     let steps = steps.map_err(|damaged| Failure::Request(damaged.to_string()))?;
     let is_busy = !steps.is_empty();
     for step in steps {
@@ -117,7 +117,7 @@ pub(super) async fn change(
         match connection.send(&txn).await {
             StoreResponse::Done(_, result) if result.succeeded => return Ok(()),
             StoreResponse::Done(..) => {}
-            StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
+            StoreResponse::Refused(reason) | StoreResponse::Full(reason) => return Err(Failure::Request(reason)),
             StoreResponse::Unknown => {
                 let kind = if known.job.is_queue() { "queue" } else { "job" };
                 return Err(connection.last_error().map_text(|text| {

@@ -143,6 +143,10 @@ pub(super) async fn run(
         let reason = "this server does not support schedules, which require Sinew; nothing was written";
         return Err(Failure::Request(reason.to_owned()));
     }
+    if let Some(other) = connection.get(keys::job(name)).await? {
+        let is_queue = jobs::JobRecord::read(&other).is_ok_and(|other| other.job.is_queue());
+        return Err(Failure::Request(keys::name_taken(name, if is_queue { "queue" } else { "job" })));
+    }
     submit::check(&connection, &schedule.rules, &List::of(&tasks)).await?;
     connection.send_with_retry(&schedule::save(name, &schedule, text.as_bytes())).await?;
     list(&connection, Some(name), is_json, streams).await

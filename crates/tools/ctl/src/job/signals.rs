@@ -3,9 +3,10 @@
 //! Invariant: commands run in their own sessions and get no signals from the terminal, so the worker catches those and
 //! kills the commands itself.
 
+use std::io::Write as _;
 use std::process::Command;
 
-use connect::Failure;
+use connect::{Failure, terminal};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -17,13 +18,25 @@ pub(super) async fn stop() {
     }
 }
 
-/// Waits for SIGTERM, after which the worker of a queue finishes its running tasks.
-pub(super) async fn terminate() {
+/// Calls `drain` on SIGTERM, and returns on any other stop signal.
+pub(super) async fn drain_until_interrupted(drain: impl FnOnce()) {
+    let mut interrupted = std::pin::pin!(interrupt());
+    tokio::select! {
+        () = &mut interrupted => return,
+        () = terminate() => drain(),
+    }
+    // A closed standard error must not end the running tasks.
+    let _ = writeln!(terminal::stderr(), "finishing the running tasks; SIGINT stops them");
+    interrupted.await;
+}
+
+/// Waits for SIGTERM, after which a worker finishes its running tasks.
+async fn terminate() {
     received(SignalKind::terminate()).await;
 }
 
 /// Waits for SIGINT, SIGHUP or SIGQUIT.
-pub(super) async fn interrupt() {
+async fn interrupt() {
     tokio::select! {
         () = received(SignalKind::interrupt()) => {}
         () = unless_ignored(SignalKind::hangup()) => {}

@@ -9,9 +9,9 @@ use std::time::Duration;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as RequestKind;
 use base::Revision;
-use connect::{Failure, terminal};
-use jobs::record::{Holder, Queued, Slots, TaskHistory};
-use jobs::{End, JobRecord, LaneKeys, Run, Task};
+use connect::Failure;
+use jobs::keys::State;
+use jobs::{End, JobRecord, Task};
 use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Stopper, Tally, Worker};
 use sinew_client::raw::{self, AttemptError, Kind};
 use tokio::sync::mpsc;
@@ -20,8 +20,8 @@ use tonic::Code;
 
 use super::connection::Connection;
 use super::convert;
-use super::signals::{interrupt, stop, terminate};
-use super::worker::{self, Assignment, RunOptions, Stop};
+use super::signals::drain_until_interrupted;
+use super::worker::{self, Assignment, RunOptions, Stop, WorkerFault};
 use crate::streams::Streams;
 
 /// Works until the jobs end or a stop signal arrives. Returns `None` if the server has no job service.
@@ -34,7 +34,13 @@ pub(super) async fn run(
     streams: &mut Streams<'_>,
 ) -> Option<Result<(), Failure>> {
     let (sender, reports) = mpsc::unbounded_channel();
-    let tasks = worker::start(options, parallel, move |task, Revision(token), end| {
+    let stopper = Stopper::default();
+    let fault = WorkerFault::default();
+    let (draining, noticed) = (stopper.clone(), fault.clone());
+    let tasks = worker::start(options, parallel, &fault, move |(task, Revision(token)), end| {
+        if noticed.reason().is_some() {
+            draining.advance(Phase::Draining);
+        }
         let run = pb::Run { task, token };
         // The receiver is dropped only when the process is about to exit.
         let _ = sender.send((run, report(run, end)));
@@ -53,12 +59,17 @@ pub(super) async fn run(
     spreading.keep_spread();
     let mut worker = Worker::new(&connection.client, names.clone(), parallel, commands, reports);
     worker.tally = *tally;
-    let stopper = worker.stopper.clone();
+    worker.stopper = stopper.clone();
+    // Only a command of its own gets a fence.
+    worker.shares_claims = options.by_line;
     let is_queue = jobs.iter().all(|known| known.job.is_queue());
-    let stopped = async { if is_queue { drain_until_interrupted(&stopper).await } else { stop().await } };
+    let stopped = drain_until_interrupted(|| stopper.advance(Phase::Draining));
     let exit = worker.run(stopped, Phase::Aborting).await;
     *tally = worker.tally;
     drop(worker);
+    if let Some(reason) = fault.reason() {
+        return Some(Err(Failure::Request(reason)));
+    }
     Some(match exit {
         Ok(Exit::Ended(reason)) => writeln!(streams.err, "{names}: {reason}").map_err(Failure::from),
         Ok(Exit::Unacknowledged) if is_queue => {
@@ -69,18 +80,6 @@ pub(super) async fn run(
         Ok(Exit::Refused(status)) => Err(AttemptError::Refused(status).into()),
         Err(failure) => Err(failure),
     })
-}
-
-/// Makes the worker drain on SIGTERM, and returns on any other stop signal.
-async fn drain_until_interrupted(stopper: &Stopper) {
-    let mut interrupted = std::pin::pin!(interrupt());
-    tokio::select! {
-        () = &mut interrupted => return,
-        () = terminate() => stopper.advance(Phase::Draining),
-    }
-    // A closed standard error must not end the running tasks.
-    let _ = writeln!(terminal::stderr(), "finishing the running tasks; SIGINT stops them");
-    interrupted.await;
 }
 
 struct Commands<'a> {
@@ -105,7 +104,7 @@ impl Runner for Commands<'_> {
         let known = self.jobs.iter().find(|known| known.name == name)?;
         let stop = Arc::<Stop>::default();
         let timeout = (!known.job.is_queue()).then(|| Duration::from_millis(known.job.rules.timeout_ms));
-        let assignment = assignment(known.lane_of(id.task), (id.task, Revision(id.token)), task, Arc::clone(&stop));
+        let assignment = assignment(known, id, task, Arc::clone(&stop));
         self.tasks.send(assignment).expect("the worker threads outlive the sender");
         Some(Running { stop, since: Instant::now(), timeout })
     }
@@ -113,7 +112,7 @@ impl Runner for Commands<'_> {
     fn stop(run: &mut Running, reason: StopReason) {
         run.stop.now(match reason {
             StopReason::Revoked => End::Released,
-            StopReason::Shutdown => End::interrupted(),
+            StopReason::Shutdown => End::Interrupted,
         });
     }
 
@@ -123,6 +122,11 @@ impl Runner for Commands<'_> {
         {
             run.stop.now(End::late(timeout));
         }
+    }
+
+    fn on_waiting(&mut self, reason: &str) {
+        // A closed standard error must not end the running tasks.
+        let _ = writeln!(self.err, "{}: {reason}", worker::WAITING);
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Failure> {
@@ -137,19 +141,23 @@ fn report(run: pb::Run, end: End) -> RequestKind {
             RequestKind::Done(pb::Done { run: Some(run), result, conditions, changes })
         }
         End::Failed(error, is_final) => RequestKind::Failed(pb::Failed { run: Some(run), error, r#final: is_final }),
-        End::Released | End::Lost => RequestKind::Release(run),
+        // The server knows from the worker's other messages that this uses up no attempt.
+        End::Interrupted => report(run, End::Failed("its worker was stopped; it may have run".to_owned(), false)),
+        End::Released | End::Lost | End::Conflict(_) => RequestKind::Release(run),
     }
 }
 
-fn assignment(place: LaneKeys, (index, token): (u32, Revision), task: pb::Task, stop: Arc<Stop>) -> Assignment {
-    let queued = match task.id.split_once('/') {
-        Some((_, id)) if place.is_queue() => Some(Queued { id: id.to_owned(), position: 0 }),
-        _ => None,
-    };
-    let past = TaskHistory { errors: task.tries, queued, ..TaskHistory::default() };
-    let holder = Holder { session: String::new(), since_ms: 0, slots: Slots::default(), past };
+fn assignment(known: &JobRecord, id: pb::Run, task: pb::Task, stop: Arc<Stop>) -> Assignment {
     let target = (!task.target.is_empty()).then_some(task.target);
-    let value = target.is_some().then_some((task.value, Revision(task.value_revision)));
-    let task = Task { payload: task.payload, target, ..Task::default() };
-    Assignment { place, run: Box::new(Run { index, token, changed: token, holder, task }), target: value, stop }
+    Assignment {
+        id: (id.task, Revision(id.token)),
+        name: task.id,
+        // A member of 0.6 sends no key, and its lanes never change.
+        fence: if task.key.is_empty() { known.lane_of(id.task).state(&State::Running, id.task) } else { task.key },
+        tries: task.tries,
+        is_of_queue: known.job.is_queue(),
+        target: target.is_some().then_some((task.value, Revision(task.value_revision))),
+        task: Task { payload: task.payload, target, ..Task::default() },
+        stop,
+    }
 }

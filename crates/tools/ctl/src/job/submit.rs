@@ -4,6 +4,7 @@
 //! same name are rejected.
 
 use api::etcdserverpb::StatusResponse;
+use base::ClusterVersion;
 use clap::Args;
 use connect::{Failure, Format, Settings};
 use jobs::job::{List, Loaded};
@@ -118,7 +119,15 @@ pub(super) async fn check(connection: &Connection, rules: &Rules, list: &List) -
 
 /// Creates the job, or finds the one that an earlier attempt created.
 async fn create(connection: &Connection, name: &str, job: &Job) -> Result<JobRecord, Failure> {
-    connection.send_with_retry(&job::create(name, job)).await?;
+    if connection.get(keys::schedule(name)).await?.is_some() {
+        return Err(Failure::Request(keys::name_taken(name, "schedule")));
+    }
+    // Without a job service, there are no members of 0.6 either.
+    let version = connection.time().await?.map(|time| ClusterVersion(time.cluster_version));
+    let is_distinct = version.is_none_or(|version| version >= ClusterVersion::COMPACT_TASKS);
+    connection
+        .send_with_retry(&if is_distinct { job::create_distinct(name, job) } else { job::create(name, job) })
+        .await?;
     let known = lifecycle::job(connection, name).await?;
     let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
     let other = match known.job.list == job.list {
@@ -144,7 +153,7 @@ pub(super) async fn load(connection: &Connection, known: &JobRecord, tasks: &[Ta
                     at.next += u32::try_from(chunk.len()).expect("a chunk is small");
                     at.changed = revision;
                 }
-                StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
+                StoreResponse::Refused(reason) | StoreResponse::Full(reason) => return Err(Failure::Request(reason)),
                 // Another client is loading the same job, or the response was lost.
                 StoreResponse::Done(..) | StoreResponse::Unknown => {
                     at = loaded(connection, &place, range.start).await?

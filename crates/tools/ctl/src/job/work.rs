@@ -1,6 +1,6 @@
 //! `job work`: runs a command for each task, concurrently with any number of other workers.
 //!
-//! Invariant: [`PoolSet`] makes all decisions. This module executes its effects and reports the results to it, through
+//! Invariant: [`PoolSet`] and [`Roster`] make all decisions. This module executes the effects and reports the results, through
 //! a single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,9 @@ use clap::Args;
 use connect::flags::duration_or_seconds;
 use connect::server_error::ServerError;
 use connect::{Failure, Settings};
-use jobs::{Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Run, StopReason, StoreResponse, keys, pool_set, txn};
+use jobs::{
+    Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Roster, Run, StopReason, StoreResponse, keys, pool_set, txn,
+};
 use sinew_client::Tally;
 use sinew_client::raw::lease::KeptLease;
 use tokio::sync::{Notify, mpsc};
@@ -22,8 +24,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cluster_time::monotonic_ms;
 use super::command_flags::CommandArgs;
 use super::connection::Connection;
-use super::signals::stop;
-use super::worker::{self, Assignment, RunOptions, Stop};
+use super::signals::{drain_until_interrupted, stop};
+use super::worker::{self, Assignment, RunOptions, Stop, WorkerFault};
 use super::{lifecycle, now_ms, scheduled, stream};
 use crate::streams::Streams;
 
@@ -31,6 +33,8 @@ use crate::streams::Streams;
 const POLL_INTERVAL_MS: u64 = 5_000;
 /// How long a stopping worker tries to release its tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The only worker of the roster: this process.
+const WORKER: u64 = 0;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
@@ -57,6 +61,9 @@ Exit code of the command:
   0      success; standard output is the result
   65     permanent failure; the task is not retried
   other  failure; the task is retried
+
+On SIGTERM, the worker finishes its running tasks and exits. SIGINT kills them. A run that does not
+succeed during either uses up no attempt.
 
 Examples:
   sinew job work rollout -- ./upgrade -- {target}
@@ -99,6 +106,8 @@ enum Event {
     Ready(Box<Run>, Result<Option<(bytes::Bytes, Revision)>, Failure>),
     Finished(u32, Revision, End),
     Woken(usize),
+    /// The worker is to finish its running tasks, and exit.
+    Drain,
 }
 
 /// Why the event loop has ended.
@@ -110,14 +119,17 @@ enum Exit {
 
 /// A task that a worker holds.
 struct Running {
-    place: LaneKeys,
+    pool: usize,
     stop: Arc<Stop>,
     since: Instant,
     timeout: Duration,
 }
 
 struct Work {
-    crews: PoolSet,
+    pools: PoolSet,
+    roster: Roster,
+    is_draining: bool,
+    fault: WorkerFault,
     connection: Connection,
     ttl: i64,
     events: mpsc::UnboundedSender<Event>,
@@ -235,18 +247,23 @@ async fn in_one_history(
 ) -> Result<Exit, Failure> {
     let (events, queue) = mpsc::unbounded_channel();
     let finished = events.clone();
-    let tasks = worker::start(options, arguments.run.parallel, move |index, token, end| {
+    let fault = WorkerFault::default();
+    let tasks = worker::start(options, arguments.run.parallel, &fault, move |(index, token), end| {
         // The receiver is dropped only when the process is about to exit.
         let _ = finished.send(Event::Finished(index, token, end));
     })?;
-    let mut crews = PoolSet::new(jobs, seed(), POLL_INTERVAL_MS);
-    crews.add_workers(usize::try_from(arguments.run.parallel).unwrap_or(1));
+    let mut roster = Roster::default();
+    roster.join(WORKER, monotonic_ms());
+    roster.add_capacity(WORKER, usize::try_from(arguments.run.parallel).unwrap_or(1));
     let hint = Arc::new(Notify::new());
     let maintain =
         |known: &JobRecord| tokio::spawn(maintain_job(connection.clone(), known.name.clone(), Arc::clone(&hint)));
     let maintainers: Vec<_> = jobs.iter().map(maintain).collect();
     let mut work = Work {
-        crews,
+        pools: PoolSet::new(jobs, seed(), POLL_INTERVAL_MS),
+        roster,
+        is_draining: false,
+        fault,
         connection,
         ttl: arguments.ttl,
         events,
@@ -267,7 +284,7 @@ async fn in_one_history(
     maintainers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
     work.end_sessions().await;
     *tally = work.tally;
-    work.fatal_error.map_or(result, |reason| Err(Failure::Request(reason)))
+    work.fatal_error.or(work.fault.reason()).map_or(result, |reason| Err(Failure::Request(reason)))
 }
 
 /// A seed that differs between workers.
@@ -298,37 +315,42 @@ impl Work {
         mut queue: mpsc::UnboundedReceiver<Event>,
         streams: &mut Streams<'_>,
     ) -> Result<Exit, Failure> {
-        let mut stopped = std::pin::pin!(stop());
+        let events = self.events.clone();
+        // This function holds the receiver.
+        let mut stopped = std::pin::pin!(drain_until_interrupted(move || drop(events.send(Event::Drain))));
         let mut deadline: Option<Instant> = None;
         loop {
             if self.connection.has_new_history() {
                 for running in self.running.values() {
                     running.stop.now(End::Released);
                 }
-                return Ok(if deadline.is_some() { Exit::Finished } else { Exit::NewHistory });
+                return Ok(if deadline.is_some() || self.is_draining { Exit::Finished } else { Exit::NewHistory });
             }
-            self.crews.set_wall_clock(now_ms().wrapping_sub(monotonic_ms()).cast_signed());
-            let effects = self.crews.poll(monotonic_ms());
+            self.pools.set_wall_clock(now_ms().wrapping_sub(monotonic_ms()).cast_signed());
+            self.roster.update(&mut self.pools, monotonic_ms());
+            let effects = self.pools.poll(monotonic_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
             for warning in self.warnings.drain(..) {
                 writeln!(streams.err, "{warning}")?;
             }
             if let Some(reason) = self.ended.take() {
-                let names: BTreeSet<_> = self.crews.lane_keys().map(LaneKeys::job).collect();
+                let names: BTreeSet<_> = self.pools.lane_keys().map(LaneKeys::job).collect();
                 writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
                 return Ok(Exit::Finished);
             }
-            if self.fatal_error.is_some() && deadline.is_none() {
+            let is_drained = self.is_draining && self.running.is_empty();
+            if (self.fatal_error.is_some() || is_drained) && deadline.is_none() {
                 deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
-                self.crews.close();
+                self.pools.close();
                 continue;
             }
-            if deadline.is_some_and(|deadline| self.crews.is_done() || Instant::now() >= deadline) {
+            if deadline.is_some_and(|deadline| self.pools.is_done() || Instant::now() >= deadline) {
                 return Ok(Exit::Finished);
             }
             self.watch_when_idle();
             self.stop_timed_out();
-            let wake = self.crews.wake_ms().saturating_sub(monotonic_ms()).clamp(1, 60_000);
+            let wake_ms = self.pools.wake_ms().min(self.roster.wake_ms(monotonic_ms()));
+            let wake = wake_ms.saturating_sub(monotonic_ms()).clamp(1, 60_000);
             let wake = Instant::now() + Duration::from_millis(wake);
             tokio::select! {
                 event = queue.recv() => {
@@ -341,7 +363,7 @@ impl Work {
                 }
                 () = &mut stopped, if deadline.is_none() => {
                     deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
-                    self.crews.close();
+                    self.pools.close();
                 }
                 () = sleep_until(deadline.map_or(wake, |deadline| deadline.min(wake))) => {}
             }
@@ -363,17 +385,17 @@ impl Work {
             self.report_outage(response);
         }
         match event {
-            Event::Polled(pool, response) => self.crews.at(pool).on_scan(response, monotonic_ms()),
-            Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, monotonic_ms()),
+            Event::Polled(pool, response) => self.pools.at(pool).on_scan(response, monotonic_ms()),
+            Event::Written(pool, number, response) => self.pools.at(pool).on_response(number, response, monotonic_ms()),
             Event::Forbidden(reason, response) => {
                 self.dismiss(reason);
                 self.take(*response);
             }
-            Event::Woken(pool) => self.crews.at(pool).wake(),
+            Event::Woken(pool) => self.pools.at(pool).wake(),
             Event::Opened(pool, Ok(session)) => {
                 let id = format!("{:x}", session.id);
                 self.sessions.insert(pool, id.clone());
-                self.crews.at(pool).session_opened(&id);
+                self.pools.at(pool).session_opened(&id);
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     session.lost().await;
@@ -387,11 +409,11 @@ impl Work {
                 if let Some(reason) = failure.text() {
                     self.warnings.push(format!("cannot open a session: {reason}"));
                 }
-                self.crews.at(pool).session_lost(monotonic_ms());
+                self.pools.at(pool).session_lost(monotonic_ms());
             }
             Event::SessionEnded(pool, id) if self.sessions.get(&pool) == Some(&id) => {
                 self.sessions.remove(&pool);
-                self.crews.at(pool).session_lost(monotonic_ms());
+                self.pools.at(pool).session_lost(monotonic_ms());
             }
             Event::SessionEnded(..) => {}
             Event::Ready(run, target) => self.begin(run, target),
@@ -401,8 +423,19 @@ impl Work {
                 if matches!(end, End::Done(..)) {
                     self.results.insert((index, token));
                 }
-                self.crews.finished(index, token, end);
-                self.crews.add_workers(1);
+                let end = self.roster.on_report((index, token), end, monotonic_ms());
+                self.pools.finished(index, token, end);
+                self.roster.add_capacity(WORKER, 1);
+                if !self.pools.holds(index, token) {
+                    self.roster.remove((index, token));
+                }
+                if self.fault.reason().is_some() {
+                    self.take(Event::Drain);
+                }
+            }
+            Event::Drain => {
+                self.is_draining = true;
+                self.roster.drain(WORKER);
             }
         }
     }
@@ -410,7 +443,7 @@ impl Work {
     fn dismiss(&mut self, reason: String) {
         self.fatal_error.get_or_insert(reason);
         self.is_dismissed = true;
-        self.crews.dismiss();
+        self.pools.dismiss();
     }
 
     fn send(&self, txn: mvcc::Txn, has_result: bool, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
@@ -441,8 +474,17 @@ impl Work {
                 return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
             }
         };
-        let (place, stop) = (running.place.clone(), Arc::clone(&running.stop));
-        let assignment = Assignment { place, run, target, stop };
+        let record = self.pools.job(running.pool);
+        let assignment = Assignment {
+            id: key,
+            name: run.name(record),
+            fence: run.key(&record.lane_of(run.index)),
+            tries: run.holder.past.tries(),
+            is_of_queue: false,
+            task: run.task,
+            target,
+            stop: Arc::clone(&running.stop),
+        };
         self.tasks.send(assignment).expect("the worker threads outlive the sender");
     }
 
@@ -451,11 +493,11 @@ impl Work {
         match effect {
             Effect::Scan(txn) => self.send(txn, false, move |response| Event::Polled(pool, response)),
             Effect::Write(number, txn) => {
-                let has_result = self.crews.at(pool).writes_result(number);
+                let has_result = self.pools.at(pool).writes_result(number);
                 self.send(txn, has_result, move |response| Event::Written(pool, number, response));
             }
             Effect::OpenSession => {
-                let (place, ttl) = (self.crews.at(pool).lane().clone(), self.ttl);
+                let (place, ttl) = (self.pools.at(pool).lane().clone(), self.ttl);
                 self.spawn(
                     async move { Event::Opened(pool, open_session(&connection, &place, ttl).await.map(Box::new)) },
                 );
@@ -464,10 +506,13 @@ impl Work {
                 self.sessions.remove(&pool);
                 tokio::spawn(async move { revoke(&connection, &id).await });
             }
+            Effect::Start(run) if self.roster.choose(&run, monotonic_ms()).is_none() => {
+                self.pools.finished(run.index, run.token, End::Released);
+            }
             Effect::Start(run) => {
-                let timeout = Duration::from_millis(self.crews.job(pool).job.rules.timeout_ms);
-                let place = self.crews.at(pool).lane().clone();
-                let running = Running { place, stop: Arc::default(), since: Instant::now(), timeout };
+                self.roster.assign(WORKER, &run, monotonic_ms());
+                let timeout = Duration::from_millis(self.pools.job(pool).job.rules.timeout_ms);
+                let running = Running { pool, stop: Arc::default(), since: Instant::now(), timeout };
                 self.running.insert((run.index, run.token), running);
                 if run.task.target.is_none() {
                     return self.begin(run, Ok(None));
@@ -480,20 +525,26 @@ impl Work {
             Effect::Stop(index, token, why) => {
                 self.tally.lost += u64::from(why == StopReason::Lost);
                 if let Some(running) = self.running.get(&(index, token)) {
-                    running.stop.now(if why == StopReason::Closing { End::interrupted() } else { End::Released });
+                    running.stop.now(why.end());
                 }
             }
-            Effect::Reported(index, token, outcome) => match outcome {
-                Outcome::Done(_) => self.tally.committed += u64::from(self.results.remove(&(index, token))),
-                Outcome::Lost => {
-                    self.results.remove(&(index, token));
-                    self.tally.lost += 1;
+            Effect::Reported(index, token, outcome) => {
+                self.roster.remove((index, token));
+                let has_result = self.results.remove(&(index, token));
+                match outcome {
+                    Outcome::Done(_) => self.tally.committed += u64::from(has_result),
+                    Outcome::Lost => self.tally.lost += 1,
+                    Outcome::Conflict => self.tally.conflicts += 1,
+                    Outcome::Refused => self.tally.failed += 1,
                 }
-                Outcome::Refused => {
-                    self.results.remove(&(index, token));
-                    self.tally.failed += 1;
+            }
+            Effect::Stalled(index, token, reason) => {
+                if self.roster.on_stalled((index, token)).is_some() {
+                    self.warnings.push(format!("{}: {reason}", worker::WAITING));
                 }
-            },
+            }
+            // Only the lanes of a queue change.
+            Effect::Outdated => {}
             Effect::Warn(text) => self.warnings.push(text),
             Effect::Abort(reason) => {
                 self.fatal_error.get_or_insert(reason);
@@ -519,8 +570,8 @@ impl Work {
 
     /// Watches for changes only while idle. Otherwise busy workers would receive each other's writes.
     fn watch_when_idle(&mut self) {
-        for pool in 0..self.crews.count() {
-            if !self.crews.is_starved(pool) {
+        for pool in 0..self.pools.count() {
+            if !self.pools.is_starved(pool) {
                 if let Some(watch) = self.watches.remove(&pool) {
                     watch.abort();
                 }
@@ -528,7 +579,7 @@ impl Work {
                 // The last task may have just finished.
                 self.hint.notify_one();
                 let (connection, events, all) =
-                    (self.connection.clone(), self.events.clone(), self.crews.at(pool).lane().all());
+                    (self.connection.clone(), self.events.clone(), self.pools.at(pool).lane().all());
                 self.watches.insert(pool, tokio::spawn(listen(connection, pool, all, events)));
             }
         }

@@ -10,15 +10,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use connect::{Failure, terminal};
-use jobs::{End, LaneKeys, Run, txn};
+use jobs::roster::RunId;
+use jobs::{End, Task, txn};
 use parking_lot::Mutex;
-use rustix::io::ioctl_fionread;
-use rustix::process::Pid;
+use rustix::io::{Errno, ioctl_fionread};
+use rustix::process::{Pid, Signal};
 use sinew_client::raw::fences;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::pipe;
@@ -42,6 +43,14 @@ const BANNER_WAIT: Duration = Duration::from_millis(50);
 /// How long output is still collected after a command has exited, if a descendant holds its pipes open. A filter such
 /// as the one in `exec > >(tee log)` finishes only after the command.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// A supervisor may signal a command and its worker together. The failure of such a command waits this long, so that
+/// the worker is known to be stopping.
+const SIGNAL_WAIT: Duration = Duration::from_millis(200);
+/// The pause before a task is released because the worker lacks a resource.
+const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The warning about a full store.
+pub(super) const WAITING: &str = "results wait for space in the store, and take the place of further tasks";
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
@@ -58,6 +67,10 @@ pub(super) struct RunOptions {
 }
 
 impl RunOptions {
+    fn has_program_per_task(&self) -> bool {
+        self.command.arguments()[0].as_encoded_bytes().contains(&b'{')
+    }
+
     /// Checks that the command can run, because otherwise every task would fail.
     pub(super) fn check(&self) -> Result<(), Failure> {
         if let Some(name) = self.command.placeholder().filter(|_| self.by_line) {
@@ -66,8 +79,7 @@ impl RunOptions {
             )));
         }
         let name = Path::new(&self.command.arguments()[0]);
-        // A program name with a placeholder is known only per task.
-        if name.as_os_str().as_encoded_bytes().contains(&b'{') {
+        if self.has_program_per_task() {
             return Ok(());
         }
         let is_program = |path: &Path| path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0);
@@ -89,12 +101,59 @@ impl RunOptions {
 
 /// One task for a worker.
 pub(super) struct Assignment {
-    /// The lane that the task belongs to.
-    pub(super) place: LaneKeys,
-    pub(super) run: Box<Run>,
+    pub(super) id: RunId,
+    /// The same in every run.
+    pub(super) name: String,
+    /// The key whose create revision is the token while the run holds the task.
+    pub(super) fence: Bytes,
+    /// The attempts that the task has used up.
+    pub(super) tries: u32,
+    pub(super) is_of_queue: bool,
+    pub(super) task: Task,
     /// The value of the target, with its revision.
     pub(super) target: Option<(Bytes, base::Revision)>,
     pub(super) stop: Arc<Stop>,
+}
+
+/// Why the worker cannot run any task. It is set before the report of the run that has shown it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct WorkerFault(Arc<OnceLock<String>>);
+
+impl WorkerFault {
+    pub(super) fn reason(&self) -> Option<String> {
+        self.0.get().map(|reason| format!("{reason}; the task was left to other workers"))
+    }
+}
+
+/// Why a run has no end of its own.
+enum Trouble {
+    /// The command has started, or the task is the cause.
+    Task(String),
+    /// The worker could not start it: what it tried, and the error.
+    Worker(String, io::Error),
+}
+
+impl From<String> for Trouble {
+    fn from(reason: String) -> Self {
+        Self::Task(reason)
+    }
+}
+
+impl Trouble {
+    fn into_end(self, fault: &WorkerFault) -> End {
+        const SHORTAGES: [Errno; 6] =
+            [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::NOSPC, Errno::TXTBSY];
+        match self {
+            Self::Task(reason) => return End::Failed(reason, false),
+            Self::Worker(action, error) if Errno::from_io_error(&error).is_some_and(|it| SHORTAGES.contains(&it)) => {
+                // A closed standard error must not end the other tasks.
+                let _ = writeln!(terminal::stderr(), "{action}: {error}; the task is left to other workers");
+                std::thread::sleep(SHORTAGE_PAUSE);
+            }
+            Self::Worker(action, error) => drop(fault.0.get_or_init(|| format!("{action}: {error}"))),
+        }
+        End::Released
+    }
 }
 
 /// Stops a command from another thread.
@@ -145,7 +204,8 @@ impl Stop {
 pub(super) fn start(
     options: &RunOptions,
     count: u64,
-    report: impl Fn(u32, base::Revision, End) + Clone + Send + 'static,
+    fault: &WorkerFault,
+    report: impl Fn(RunId, End) + Clone + Send + 'static,
 ) -> Result<mpsc::Sender<Assignment>, Failure> {
     let (sender, tasks) = mpsc::channel();
     let tasks = Arc::new(Mutex::new(tasks));
@@ -155,7 +215,8 @@ pub(super) fn start(
         let (options, tasks, report) = (options.clone(), Arc::clone(&tasks), report.clone());
         let sessions = Arc::clone(&sessions);
         let runtime = Handle::current();
-        let run = move || work(&options, &tasks, &sessions, &runtime, report);
+        let fault = fault.clone();
+        let run = move || work(&options, &tasks, &sessions, &runtime, &fault, report);
         let started = std::thread::Builder::new().name(format!("worker-{number}")).spawn(run);
         started.map_err(|error| Failure::Request(format!("cannot start a worker: {error}")))?;
     }
@@ -168,7 +229,8 @@ fn work(
     tasks: &Mutex<mpsc::Receiver<Assignment>>,
     sessions: &Sessions,
     runtime: &Handle,
-    report: impl Fn(u32, base::Revision, End),
+    fault: &WorkerFault,
+    report: impl Fn(RunId, End),
 ) {
     let mut coprocess = None;
     loop {
@@ -184,18 +246,18 @@ fn work(
             true => runtime.block_on(execute_line(options, &task, sessions, &mut coprocess)),
             false => runtime.block_on(execute(options, &task, sessions)),
         };
-        let end = task.stop.reason().unwrap_or_else(|| end.unwrap_or_else(|reason| End::Failed(reason, false)));
-        report(task.run.index, task.run.token, end);
+        let end = end.unwrap_or_else(|trouble| trouble.into_end(fault));
+        report(task.id, task.stop.reason().unwrap_or(end));
     }
 }
 
 /// The standard input of the command.
 fn input(task: &Assignment) -> Bytes {
-    task.target.as_ref().map_or_else(|| task.run.task.payload.clone(), |(value, _)| value.clone())
+    task.target.as_ref().map_or_else(|| task.task.payload.clone(), |(value, _)| value.clone())
 }
 
 /// Runs the command once.
-async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -> Result<End, String> {
+async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -> Result<End, Trouble> {
     let mut command = match prepared(options, task) {
         Ok(command) => command,
         Err(reason) => return Ok(End::Failed(reason, true)),
@@ -223,12 +285,21 @@ async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -
             Ok(done(options, task, output, changes))
         }
         Some(Captured::Exited { status, errors, .. }) => {
+            wait_if_signalled(status).await;
             let mut error = describe_exit(status, &errors);
-            if task.place.is_queue() {
+            if task.is_of_queue {
                 append_details(&mut error, &errors);
             }
             Ok(End::Failed(error, status.code() == Some(PERMANENT_FAILURE)))
         }
+    }
+}
+
+/// See [`SIGNAL_WAIT`]. A shell reports the signal of its child as an exit code.
+async fn wait_if_signalled(status: ExitStatus) {
+    let signal = status.signal().or(status.code().map(|code| code - 128));
+    if [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT].iter().any(|stop| signal == Some(stop.as_raw())) {
+        tokio::time::sleep(SIGNAL_WAIT).await;
     }
 }
 
@@ -292,7 +363,7 @@ fn too_large(options: &RunOptions) -> End {
 
 /// Builds the outcome of a successful run: its result and its changes.
 fn done(options: &RunOptions, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
-    if let (true, Some(name), Some((value, revision))) = (options.updates, &task.run.task.target, &task.target) {
+    if let (true, Some(name), Some((value, revision))) = (options.updates, &task.task.target, &task.target) {
         // Tools such as `echo` and `jq` add a newline that the value did not have.
         if output.ends_with(b"\n") && !value.ends_with(b"\n") {
             output.pop();
@@ -318,11 +389,12 @@ impl Drop for ChangesFile {
     }
 }
 
-fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, String> {
-    let name = format!("sinew-changes-{}-{:08x}-{}", std::process::id(), task.run.index, task.run.token.0);
+fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, Trouble> {
+    let name = format!("sinew-changes-{}-{:08x}-{}", std::process::id(), task.id.0, task.id.1);
     let path = std::env::temp_dir().join(name);
     let made = connect::private_files::options().create_new(true).open(&path);
-    made.map(|_| ChangesFile(path.clone())).map_err(|error| format!("cannot create {}: {error}", path.display()))
+    made.map(|_| ChangesFile(path.clone()))
+        .map_err(|error| Trouble::Worker(format!("cannot create {}", path.display()), error))
 }
 
 /// Forwards a command's standard error, and retains its tail.
@@ -370,21 +442,30 @@ fn command_of(arguments: &[OsString]) -> Command {
     command
 }
 
-fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), String> {
-    Process::spawn(command).map_err(|error| format!("cannot run {}: {error}", program_name(options)))
+fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), Trouble> {
+    Process::spawn(command).map_err(|error| {
+        let action = format!("cannot run {}", program_name(options));
+        let is_of_task = matches!(error.kind(), io::ErrorKind::ArgumentListTooLong | io::ErrorKind::InvalidInput);
+        if is_of_task || options.has_program_per_task() {
+            Trouble::Task(format!("{action}: {error}"))
+        } else {
+            Trouble::Worker(action, error)
+        }
+    })
 }
 
 /// The command for a task, or why the task cannot run.
-fn prepared(options: &RunOptions, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
-    let id = safe_name(&run.name(place.job()));
-    let fences = fences::nested(&options.fences, &run.key(place), run.token.0);
-    let mut command = command_of(&options.command.expand(&id, &run.task)?);
+fn prepared(options: &RunOptions, assignment: &Assignment) -> Result<Command, String> {
+    let Assignment { id: (_, token), name, fence, tries, task, .. } = assignment;
+    let name = safe_name(name);
+    let fences = fences::nested(&options.fences, fence, token.0);
+    let mut command = command_of(&options.command.expand(&name, task)?);
     command
-        .env("SINEW_TASK", id)
-        .env("SINEW_TOKEN", run.token.0.to_string())
-        .env("SINEW_TRY", (run.holder.past.tries() + 1).to_string())
+        .env("SINEW_TASK", name)
+        .env("SINEW_TOKEN", token.to_string())
+        .env("SINEW_TRY", (tries + 1).to_string())
         .env(fences::VARIABLE, OsString::from_vec(fences));
-    match &run.task.target {
+    match &task.target {
         Some(target) => command.env("SINEW_TARGET", target),
         // This worker may itself be the command of a task that has one.
         None => command.env_remove("SINEW_TARGET"),
@@ -455,8 +536,8 @@ async fn execute_line(
     task: &Assignment,
     sessions: &Sessions,
     coprocess: &mut Option<Coprocess>,
-) -> Result<End, String> {
-    let mut line = task.target.as_ref().map_or(without_line_break(&task.run.task.payload), |(value, _)| value).to_vec();
+) -> Result<End, Trouble> {
+    let mut line = task.target.as_ref().map_or(without_line_break(&task.task.payload), |(value, _)| value).to_vec();
     if line.contains(&b'\n') {
         return Ok(End::Failed("the task has several lines, but --lines requires exactly one".to_owned(), true));
     }
@@ -471,7 +552,9 @@ async fn execute_line(
     };
     // Between tasks, the end of its input suffices.
     let guarded = sessions.begin_run();
-    guarded.announce(current.process.id).map_err(|error| format!("cannot reach the guardian: {error}"))?;
+    guarded
+        .announce(current.process.id)
+        .map_err(|error| Trouble::Worker("cannot reach the guardian".to_owned(), error))?;
     let response = task.stop.guard(current.process.id, current.exchange(&line, options.result_bytes_max)).await;
     match response {
         Some(Ok(Response::Line(_))) => *coprocess = Some(current),
@@ -483,9 +566,14 @@ async fn execute_line(
         Some(Response::Line(line)) => Ok(done(options, task, line, jobs::Changes::default())),
         Some(Response::TooLarge) => Ok(too_large(options)),
         Some(Response::Stray) => {
-            Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
+            Err("the command wrote more than one line for a task: send all other output to standard error"
+                .to_owned()
+                .into())
         }
-        Some(Response::Exited(status)) => Err(format!("the command did not respond with a line ({status})")),
+        Some(Response::Exited(status)) => {
+            wait_if_signalled(status).await;
+            Err(format!("the command did not respond with a line ({status})").into())
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::changes::Copier;
 use super::context::{self, Context, Print};
 use super::monitor::Monitor;
+use super::retained_history;
 use super::users::{self, UsersState};
 use super::{leases, origin, settings};
 use crate::duties::Duty;
@@ -34,7 +35,10 @@ const RESTART_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns the last imported revision when another process has finished the import.
 pub(super) async fn run(context: &Context<'_>) -> Result<i64, Error> {
-    until_finished(context.target, &context.monitor, context.print, async || follow(context).await).await
+    let cursor =
+        until_finished(context.target, &context.monitor, context.print, async || follow(context).await).await?;
+    retained_history::release(context).await?;
+    Ok(cursor)
 }
 
 /// Repeats `attempt` after failures, until it returns the last imported revision or the import is finished.
@@ -102,7 +106,8 @@ async fn follow(context: &Context<'_>) -> Result<i64, Error> {
             repeat(context, Duty::CopyLeases, &has_leases, copy_leases),
             repeat(context, Duty::CopyUsers, &has_users, async || copy_users(context, &mut copied_users).await),
             repeat(context, Duty::CopySettings, &has_settings, async || settings::copy(context).await),
-            report_lag(context)
+            report_lag(context),
+            retained_history::keep(context)
         )
     };
     tokio::select! {

@@ -16,6 +16,7 @@ mod monitor;
 mod origin;
 mod promote;
 mod readiness;
+mod retained_history;
 mod settings;
 mod users;
 

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
-use jobs::queue::addition::Addition;
+use jobs::queue::addition::{Addition, Layout};
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::expiry::Sweep;
 use jobs::queue::{backlog, status};
-use jobs::{Changes, End, JobRecord, txn};
+use jobs::{Changes, End, JobRecord, Query, txn};
 use mvcc::{KeyValue, Op, Txn, TxnResult};
 
 use crate::random::stream;
@@ -27,11 +27,11 @@ const DELAY_MS_MAX: u64 = 3000;
 pub(super) enum Action {
     Place,
     /// Reads the status of a task in order to cancel it.
-    Cancel(String),
+    Cancel(String, Box<status::Lookup>),
     /// Reads the next page of finished tasks.
     Expire(Sweep),
     Close,
-    CountBacklog,
+    CountBacklog(backlog::Count),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,12 +51,22 @@ pub(super) struct Orders {
     /// The revision of the last response. The next sweep deletes the tasks that had finished by then.
     horizon: Revision,
     sweep: Option<Sweep>,
+    /// The action whose next read is due, with that read.
+    unfinished: Option<(Action, Txn)>,
 }
 
 impl Orders {
     pub(super) fn new(seed: u64, orders_min: u32) -> Self {
         let prng = stream(seed, 160);
-        Self { prng, phase: Phase::Producing, last_number: 0, missing: orders_min, horizon: Revision(1), sweep: None }
+        Self {
+            prng,
+            phase: Phase::Producing,
+            last_number: 0,
+            missing: orders_min,
+            horizon: Revision(1),
+            sweep: None,
+            unfinished: None,
+        }
     }
 
     /// Whether all tasks have finished, and no more will be added.
@@ -66,8 +76,13 @@ impl Orders {
 
     /// The next request. Orders continue as long as the faults do.
     pub(super) fn request(&mut self, record: &JobRecord, healed: bool, now_ms: u64) -> (Action, Txn) {
+        if let Some(request) = self.unfinished.take() {
+            return request;
+        }
         if self.phase != Phase::Producing {
-            return (Action::CountBacklog, backlog::request(record, now_ms));
+            let count = backlog::Count::new(record, now_ms);
+            let read = count.request();
+            return (Action::CountBacklog(count), read);
         }
         if healed && self.missing == 0 {
             return (Action::Close, txn::always(vec![txn::put(CLOSED.into(), Bytes::new())]));
@@ -79,7 +94,11 @@ impl Orders {
                 let read = sweep.request().expect("a complete sweep is not kept");
                 (Action::Expire(sweep), read)
             }
-            5 | 6 => (Action::Cancel(recent.clone()), status::request(record, &recent)),
+            5 | 6 => {
+                let lookup = status::Lookup::new(record, &recent);
+                let read = lookup.request();
+                (Action::Cancel(recent, Box::new(lookup)), read)
+            }
             7 | 8 => (Action::Place, self.place(record, &recent, now_ms)),
             _ => {
                 self.last_number += 1;
@@ -92,17 +111,19 @@ impl Orders {
     /// Handles the response to a [`Self::request`], and returns the writes that follow from it.
     pub(super) fn on_response(
         &mut self,
-        record: &JobRecord,
         action: Action,
         (revision, result): (Revision, TxnResult),
-        now_ms: u64,
     ) -> Result<Vec<Txn>, String> {
         self.horizon = revision;
         match action {
             Action::Place => self.missing = self.missing.saturating_sub(u32::from(result.succeeded)),
-            Action::Cancel(id) => {
-                let task = status::read(record, &id, &result).map_err(|damaged| damaged.to_string())?;
-                if let Some(mut cancel) = task.and_then(|task| task.cancel(revision)) {
+            Action::Cancel(id, mut lookup) => {
+                let Some(task) = lookup.on_response(revision, result) else {
+                    let read = lookup.request();
+                    self.unfinished = Some((Action::Cancel(id, lookup), read));
+                    return Ok(Vec::new());
+                };
+                if let Some(mut cancel) = task.map_err(|damaged| damaged.to_string())?.and_then(|task| task.cancel()) {
                     cancel.success.push(txn::put(key(RECEIPTS, &id), "cancelled".into()));
                     return Ok(vec![cancel]);
                 }
@@ -114,12 +135,14 @@ impl Orders {
             }
             Action::Close if self.phase == Phase::Producing => self.phase = Phase::Closed,
             Action::Close => {}
-            Action::CountBacklog => {
-                let backlog = backlog::read(record, result, now_ms);
-                if backlog.ready + backlog.delayed + backlog.running == 0 {
-                    self.phase = Phase::Drained;
+            Action::CountBacklog(mut count) => match count.on_response(revision, result) {
+                Some(left) if left.ready + left.delayed + left.running == 0 => self.phase = Phase::Drained,
+                Some(_) => {}
+                None => {
+                    let read = count.request();
+                    self.unfinished = Some((Action::CountBacklog(count), read));
                 }
-            }
+            },
         }
         Ok(Vec::new())
     }
@@ -145,7 +168,9 @@ impl Orders {
     fn order(&mut self, record: &JobRecord, id: &str, now_ms: u64) -> Vec<Op> {
         let delay_ms = if self.prng.below(4) == 0 { self.prng.below(DELAY_MS_MAX) } else { 0 };
         let addition = Addition { id: id.to_owned(), payload: key(ORDERS, id), delay_ms };
-        let step = addition.step(record, now_ms).expect("the addition is valid");
+        // As during an upgrade, or for large payloads.
+        let layout = if self.prng.below(4) == 0 { Layout::General } else { Layout::Compact };
+        let step = addition.step(record, layout, now_ms).expect("the addition is valid");
         vec![txn::put(key(ORDERS, id), Bytes::new()), Op::Txn(step)]
     }
 }
@@ -153,7 +178,9 @@ impl Orders {
 /// Creates the queue unless it exists.
 pub(super) fn creation(name: &str) -> Txn {
     let settings = Settings { tries: 1000, pause_ms: 200, lanes: 2, ..Settings::default() };
-    definition::open(name, None, &settings, 0).expect("the settings are valid").expect("a new queue is written")
+    definition::open(name, None, &settings, Layout::Compact, 0)
+        .expect("the settings are valid")
+        .expect("a new queue is written")
 }
 
 /// Checks a drained queue. `list` returns the keys with a prefix.
@@ -176,11 +203,15 @@ pub(super) fn check(record: &JobRecord, list: &dyn Fn(Bytes) -> Vec<KeyValue>) -
     for lane in record.lane_keys() {
         let mut states: Vec<_> = list(lane.all()).iter().filter_map(|kv| Some(lane.read_queued(&kv.key)?.2)).collect();
         states.sort();
-        for prefix in [lane.payload(""), lane.status("")] {
-            let ids: Vec<_> = versions(prefix.clone()).into_keys().collect();
-            if ids != states {
-                return Err(format!("the tasks {states:?} have a state, but {prefix:?} has {ids:?}"));
-            }
+        let statuses = versions(lane.status(""));
+        if !statuses.keys().eq(&states) {
+            return Err(format!("the tasks {states:?} have a state, but these have a status: {statuses:?}"));
+        }
+        // Any other compact task was committed in its first run.
+        let mut payloads = versions(lane.payload(""));
+        payloads.extend(versions(lane.compact("")).into_iter().filter(|(_, version)| *version == 1));
+        if !payloads.keys().eq(&states) {
+            return Err(format!("the tasks {states:?} have a state, but these have a payload: {payloads:?}"));
         }
     }
     Ok(())

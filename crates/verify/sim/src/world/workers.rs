@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
-use jobs::run_status::{self, RunStatus};
+use jobs::run_status::{self, RunStatus, RunStatuses};
 use jobs::worker_pool::StoreResponse;
 use jobs::{
-    Changes, Effect, End, Job, JobRecord, JobState, Outcome, PoolSet, Rules, Run, Task, job, keys, lanes, reaper, txn,
-    verify,
+    Changes, Effect, End, Job, JobRecord, JobState, Outcome, PoolSet, Query, Rules, Run, Task, job, keys, lanes,
+    reaper, txn, verify,
 };
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
@@ -91,7 +91,7 @@ enum Purpose {
     /// How far each lane is loaded.
     Loaded(Box<JobRecord>),
     Find,
-    Hello((u32, Revision)),
+    Hello((u32, Revision), run_status::Lookup),
     Scan(usize),
     Write(usize, u64),
     Grant(usize, LeaseId),
@@ -220,8 +220,9 @@ impl Work {
             JobStep::Poll { process, life } => self.poll_pools(context, process, life),
             JobStep::Hello { process, life, run } => {
                 let Some(pools) = self.pools(process, life) else { return };
-                let read = run_status::request(pools.job(0), std::iter::once(run));
-                self.send(context, process, Purpose::Hello(run), ClientRequest::ReadTxn(read));
+                let lookup = run_status::Lookup::new(pools.job(0), std::iter::once(run));
+                let read = ClientRequest::ReadTxn(lookup.request());
+                self.send(context, process, Purpose::Hello(run, lookup), read);
             }
             JobStep::Worked { process, life, run, end } => {
                 if *end != End::Lost && self.moved.get(&run).is_some_and(|moved| moved.from == process) {
@@ -275,9 +276,9 @@ impl Work {
     }
 
     fn on_produced(&mut self, context: &mut Context<'_>, process: usize, action: Action, reply: &ClientReply) {
-        let (Some(orders), Some(pools)) = (&mut self.orders, &self.processes[process].pools) else { return };
+        let Some(orders) = &mut self.orders else { return };
         let Some(response) = done(reply) else { return };
-        let steps = orders.on_response(pools.job(0), action, response, context.schedule.now() / 1000);
+        let steps = orders.on_response(action, response);
         for step in steps.map_err(|detail| context.fail(detail)).unwrap_or_default() {
             self.send(context, process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
         }
@@ -358,13 +359,22 @@ impl Work {
                 }
                 Some(known) => {
                     let mut pools = PoolSet::new(&[known], self.prng.next_u64(), 1000);
+                    if process > 0 {
+                        pools.share_claims();
+                    }
                     pools.add_workers(WORKERS);
                     self.processes[process].pools = Some(pools);
                     self.poll_pools(context, process, life);
                 }
                 None => context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
             },
-            Purpose::Hello(run) => self.resume_run(context, process, life, run, &reply),
+            Purpose::Hello(run, mut lookup) => match done(&reply).map(|(at, result)| lookup.on_response(at, result)) {
+                Some(None) => {
+                    let read = ClientRequest::ReadTxn(lookup.request());
+                    self.send(context, process, Purpose::Hello(run, lookup), read);
+                }
+                found => self.resume_run(context, process, life, run, found.flatten()),
+            },
             Purpose::Scan(pool) => {
                 let Some(pools) = self.pools(process, life) else { return };
                 pools.at(pool).on_scan(store_response(reply), now_ms);
@@ -392,7 +402,8 @@ impl Work {
             }
             Purpose::ReaperScan(known) => {
                 let Some((_, result)) = done(&reply) else { return };
-                let steps = reaper::steps(&known, &reaper::Jobs::new(), result, now_ms, &mut self.prng);
+                let steps =
+                    reaper::steps(&known, &reaper::Jobs::new(), result, reaper::Space::Ample, now_ms, &mut self.prng);
                 for step in steps.map_err(|damaged| context.fail(damaged.to_string())).unwrap_or_default() {
                     self.send(context, process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
                 }
@@ -526,6 +537,7 @@ impl Work {
                 }
             }
             Effect::Warn(text) | Effect::Abort(text) => context.fail(text),
+            other @ (Effect::Stalled(..) | Effect::Outdated) => context.fail(format!("{other:?}")),
             Effect::Ended(_) => self.processes[process].is_over = true,
         }
     }
@@ -565,12 +577,12 @@ impl Work {
         process: usize,
         life: u64,
         run: (u32, Revision),
-        reply: &ClientReply,
+        found: Option<RunStatuses>,
     ) {
         let Some(pools) = &mut self.processes[process].pools else { return };
         let moved = self.moved.get_mut(&run).expect("only a moved run is named in a hello");
-        if let Some((_, result)) = done(reply) {
-            let Some(RunStatus::Running(lane, stored)) = run_status::read(pools.job(0), result).remove(&run) else {
+        if let Some(mut found) = found {
+            let Some(RunStatus::Running(lane, stored)) = found.remove(&run) else {
                 return;
             };
             let number = pools.lane_keys().position(|other| *other == lane).expect("each lane has a pool");

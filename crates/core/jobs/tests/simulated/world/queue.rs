@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use base::Revision;
 use jobs::keys::{self, Group};
-use jobs::queue::addition::Addition;
+use jobs::queue::addition::{Addition, Layout};
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::status::{self, TaskStatus};
 use jobs::queue::{backlog, expiry};
-use jobs::{JobState, LaneKeys, job, txn};
+use jobs::{JobState, LaneKeys, Query, job, txn};
 
 use super::{Event, NAME, World};
 use crate::store::{Planted, Store, effect, effects};
@@ -23,8 +23,16 @@ impl World {
     /// Runs a queue with one or two lanes and up to three processes, and returns how many tasks were committed.
     pub(crate) fn run_queue(seed: u64) -> Result<usize, String> {
         let mut world = Self::empty(seed, Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing));
-        let settings = Settings { tries: 2, pause_ms: 50, lanes: 1 + (seed % 2) as u32, ..Settings::default() };
-        world.store.apply(definition::open(NAME, None, &settings, world.now).expect("valid").expect("a new queue"));
+        let settings = Settings {
+            tries: 2,
+            pause_ms: 50,
+            timeout_ms: 60_000,
+            lanes: 1 + (seed % 2) as u32,
+            ..Settings::default()
+        };
+        world.store.apply(
+            definition::open(NAME, None, &settings, Layout::Compact, world.now).expect("valid").expect("a new queue"),
+        );
         for _ in 0..=seed % 3 {
             world.start();
         }
@@ -49,15 +57,19 @@ impl World {
             return;
         }
         let recent = self.tasks.saturating_sub(1 + self.prng.below(3) as u32);
-        let (revision, task) = self.task_status(recent);
+        let task = self.task_status(recent);
         let step = match self.prng.below(16) {
             0 => return self.hurt(),
             1 => Some(job::pause(&record, self.now)),
             2 => Some(job::retry(&record, false, self.now)),
-            3 | 4 => task.and_then(|task| task.cancel(revision)),
+            3 | 4 => task.and_then(|task| task.cancel()),
             5 | 6 => task.and_then(|task| task.retry(self.now)),
-            7 => return self.add_task(recent),
-            _ => return self.add_task(self.tasks),
+            kind => {
+                for _ in 0..if kind == 7 { 5 } else { 1 } {
+                    self.add_task();
+                }
+                None
+            }
         };
         if let Some(step) = step {
             self.send((0, 0, Some(0)), step);
@@ -65,19 +77,17 @@ impl World {
     }
 
     /// The clock of the producer's member is off by up to a second, so the task may be behind the pools' cursors.
-    fn add_task(&mut self, number: u32) {
+    fn add_task(&mut self) {
         let delay_ms = self.prng.below(2) * self.prng.below(2000);
         let now_ms = self.now - 1000 + self.prng.below(2000);
-        let step = Addition { id: id(number), payload: "".into(), delay_ms }.step(&self.record(), now_ms);
-        let is_new = self.store.apply(step.expect("valid")).1.succeeded;
-        assert_eq!(is_new, number == self.tasks, "the addition of {}", id(number));
-        self.tasks += u32::from(is_new);
+        let layout = if self.prng.below(4) == 0 { Layout::General } else { Layout::Compact };
+        let step = Addition { id: id(self.tasks), payload: "".into(), delay_ms }.step(&self.record(), layout, now_ms);
+        self.store.apply(step.expect("valid"));
+        self.tasks += 1;
     }
 
-    fn task_status(&mut self, number: u32) -> (Revision, Option<TaskStatus>) {
-        let record = self.record();
-        let (revision, result) = self.store.apply(status::request(&record, &id(number)));
-        (revision, status::read(&record, &id(number), &result).expect("readable"))
+    fn task_status(&mut self, number: u32) -> Option<TaskStatus> {
+        status::Lookup::new(&self.record(), &id(number)).run(|read| self.store.apply(read)).expect("readable")
     }
 
     /// Runs the events of a period, except for further faults of processes.
@@ -120,8 +130,7 @@ impl World {
             if record.job.state == JobState::Paused {
                 self.store.apply(job::open(&record, self.now));
             }
-            let (_, result) = self.store.apply(backlog::request(&record, self.now));
-            let left = backlog::read(&record, result, self.now);
+            let left = backlog::Count::new(&record, self.now).run(|read| self.store.apply(read));
             if left.ready + left.delayed + left.running == 0 {
                 return Ok(());
             }
@@ -137,7 +146,7 @@ impl World {
         let found = effects(&self.store);
         for number in 0..self.tasks {
             let name = id(number);
-            let task = self.task_status(number).1.filter(TaskStatus::is_finished);
+            let task = self.task_status(number).filter(TaskStatus::is_finished);
             let task = task.ok_or_else(|| format!("{name} is lost"))?;
             let index = keys::number_of(&name);
             let state = task.state(self.now);
@@ -153,11 +162,16 @@ impl World {
         Ok(found.len())
     }
 
-    /// Expires all tasks, which must leave only the two keys of each lane.
+    /// Cancels the failed tasks and expires all, which must leave only the two keys of each lane.
     fn check_expiry(&mut self) -> Result<(), String> {
         let record = self.record();
-        let (horizon, _) = self.task_status(0);
-        let mut sweep = expiry::Sweep::new(&record, horizon);
+        // The last shared claims are closed by their pools, or by the reaper.
+        self.advance(2 * record.job.rules.timeout_ms);
+        for number in 0..self.tasks {
+            let step = self.task_status(number).and_then(|task| task.cancel());
+            self.store.apply(step.unwrap_or_default());
+        }
+        let mut sweep = expiry::Sweep::new(&record, Revision(i64::MAX));
         while let Some(read) = sweep.request() {
             if let Some(step) = sweep.step(self.store.apply(read).1) {
                 self.store.apply(step);

@@ -27,22 +27,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct CreateArgs {
     /// Name of the queue
     queue: String,
-    /// Maximum number of attempts per task [default: 5]
+    /// Maximum number of attempts per task [default: 25]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     tries: Option<u32>,
-    /// Delay before the first retry; doubles with each retry, up to 5 minutes [default: 1s]
+    /// Delay before the first retry; doubles with each retry, up to 6 hours [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = positive_ms)]
     pause: Option<u64>,
     /// Time limit for one attempt [default: 15m]
     #[arg(long, value_name = "DURATION", value_parser = positive_ms)]
     timeout: Option<u64>,
-    /// How long to retain a finished task [default: 24h]
+    /// How long to retain a committed or cancelled task [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = positive_ms)]
     keep: Option<u64>,
-    /// Refuse new tasks while about this many are ready or delayed [default: 1000000]
+    /// Refuse new tasks while about this many are ready, delayed or failed [default: 1000000]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     capacity: Option<u64>,
-    /// Number of lanes, which can be stored in different partitions; cannot be changed later [default: 1]
+    /// Number of lanes, which can be stored in different partitions; can change only while the queue has no task [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16))]
     lanes: Option<u32>,
 }

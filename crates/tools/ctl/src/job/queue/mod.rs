@@ -9,6 +9,7 @@ mod status;
 mod tasks;
 mod work;
 
+use api::sinew::v1::change_tasks_request::Action;
 use clap::{Args, Subcommand};
 use connect::{Failure, Format, Settings};
 use jobs::Control;
@@ -50,9 +51,9 @@ enum QueueCommand {
     Result(TaskArgs),
     /// List the failed tasks with their errors
     Failed(NameArgs),
-    /// Cancel a task that has not finished
-    Cancel(TaskArgs),
-    /// Make a failed, cancelled or delayed task ready, or all failed ones
+    /// Cancel a task that is not committed, or all failed ones
+    Cancel(CancelArgs),
+    /// Make a failed, cancelled or delayed task ready, or all that have failed or wait in a backoff
     Retry(RetryArgs),
     /// Pause a queue: tasks can be added and running ones continue, but no new ones start
     Pause(NameArgs),
@@ -85,15 +86,30 @@ struct StatusArgs {
 }
 
 #[derive(Debug, Args)]
-struct RetryArgs {
+struct CancelArgs {
     /// Name of the queue
     queue: String,
     /// ID of the task
     #[arg(required_unless_present = "failed")]
     id: Option<String>,
+    /// Cancel all failed tasks, so that they expire
+    #[arg(long, conflicts_with = "id")]
+    failed: bool,
+}
+
+#[derive(Debug, Args)]
+struct RetryArgs {
+    /// Name of the queue
+    queue: String,
+    /// ID of the task
+    #[arg(required_unless_present_any = ["failed", "now"])]
+    id: Option<String>,
     /// Retry all failed tasks
     #[arg(long, conflicts_with = "id")]
     failed: bool,
+    /// Retry all tasks that wait in a backoff
+    #[arg(long, conflicts_with_all = ["id", "failed"])]
+    now: bool,
 }
 
 /// Runs `queue`.
@@ -110,7 +126,15 @@ pub(crate) async fn run(arguments: &QueueArgs, settings: &Settings, streams: &mu
         QueueCommand::List => status::list(settings, streams).await,
         QueueCommand::Result(TaskArgs { queue, id }) => status::result(queue, id, settings, streams).await,
         QueueCommand::Failed(NameArgs { queue }) => status::failed(queue, settings, streams).await,
-        QueueCommand::Cancel(TaskArgs { queue, id }) => tasks::cancel(queue, id, settings, streams).await,
+        QueueCommand::Cancel(CancelArgs { queue, id: Some(id), .. }) => {
+            tasks::cancel(queue, id, settings, streams).await
+        }
+        QueueCommand::Cancel(CancelArgs { queue, id: None, .. }) => {
+            tasks::change_all(queue, Action::CancelFailed, settings, streams).await
+        }
+        QueueCommand::Retry(RetryArgs { queue, now: true, .. }) => {
+            tasks::change_all(queue, Action::RetryNow, settings, streams).await
+        }
         QueueCommand::Retry(RetryArgs { queue, id: Some(id), .. }) => tasks::retry(queue, id, settings, streams).await,
         QueueCommand::Retry(RetryArgs { queue, id: None, .. }) => {
             manage::change(queue, &Control::Retry { cancelled: false }, settings, streams).await

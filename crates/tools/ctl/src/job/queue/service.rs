@@ -91,7 +91,7 @@ fn failure(error: CallError) -> Failure {
     let Some(status) = cause.status() else { return cause.into() };
     Failure::Request(match (status.code(), ServerError::of(status)) {
         (Code::Unimplemented, _) | (_, Some(ServerError::ValueProvided)) => additions::UNSUPPORTED.to_owned(),
-        (Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition, _)
+        (Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition | Code::AlreadyExists, _)
         | (_, Some(ServerError::Own(ErrorCode::QueueFull))) => status.message().to_owned(),
         _ => return cause.into(),
     })

@@ -43,7 +43,10 @@ pub(super) async fn task(queue: &str, id: &str, settings: &Settings, streams: &m
     if settings.style.format == Format::Json {
         return Ok(writeln!(streams.out, "{}", task_json(queue, &task))?);
     }
-    writeln!(streams.out, "{id}: {}, {}", task.state, counted(task.failures.into(), "failed attempt"))?;
+    let failures = counted(task.failures.into(), "failed attempt");
+    let conflicts =
+        if task.conflicts > 0 { format!(", {}", counted(task.conflicts.into(), "conflict")) } else { String::new() };
+    writeln!(streams.out, "{id}: {}, {failures}{conflicts}", task.state)?;
     writeln!(streams.out, "Payload  {}", excerpt(&task.payload))?;
     if !task.result.is_empty() {
         writeln!(streams.out, "Result   {}", excerpt(&task.result))?;
@@ -133,6 +136,7 @@ fn task_json(queue: &str, task: &pb::QueueTask) -> Value {
         "error": error,
         "traceback": traceback,
         "failures": task.failures,
+        "conflicts": task.conflicts,
     })
 }
 

@@ -1,4 +1,4 @@
-//! `queue add`, `cancel` and `retry`: the writes of individual tasks.
+//! `queue add`, `cancel` and `retry`: the writes of tasks.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -8,6 +8,7 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{RequestOp, TxnRequest};
 use api::sinew::v1 as pb;
+use api::sinew::v1::change_tasks_request::Action;
 use bytes::Bytes;
 use clap::Args;
 use connect::{Failure, Format, Settings};
@@ -40,7 +41,8 @@ pub(super) struct AddArgs {
     /// the task's number appended
     #[arg(long, short = 'f', conflicts_with = "payload")]
     file: Option<PathBuf>,
-    /// ID of the task; nothing is added while the queue retains a task with this ID [default: a new ID]
+    /// ID of the task; while the queue retains a task with this ID, the same payload adds nothing, and another is
+    /// an error [default: a new ID]
     #[arg(long)]
     id: Option<String>,
     /// Do not start the task before this time has passed
@@ -143,6 +145,31 @@ pub(super) async fn retry(
         return Err(Failure::Request(format!("the task {id:?} is {state}, so it cannot be retried")));
     }
     show_state(queue, id, &state, settings, streams)
+}
+
+/// Runs `queue cancel --failed` or `queue retry --now`.
+pub(super) async fn change_all(
+    queue: &str,
+    action: Action,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let service = Service::new(settings);
+    let mut request = pb::ChangeTasksRequest { queue: queue.to_owned(), action: action.into(), ..Default::default() };
+    let mut changed = 0;
+    loop {
+        let page = service.write(request.clone(), "repeat the command").await?;
+        changed += page.changed;
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.next_page_token;
+    }
+    let state = if action == Action::CancelFailed { Group::Cancelled } else { Group::Ready }.name();
+    if settings.style.format == Format::Json {
+        return Ok(writeln!(streams.out, "{}", json!({"queue": queue, "changed": changed, "state": state}))?);
+    }
+    Ok(writeln!(streams.out, "{queue}: {changed} now {state}")?)
 }
 
 fn read_payload(input: &mut dyn Read) -> Result<Vec<u8>, Failure> {

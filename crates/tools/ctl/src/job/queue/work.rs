@@ -23,8 +23,8 @@ Producers choose that ID, so its characters outside a plain word are percent-enc
 The command can run more than once for a task. Only its result and the changes that it writes to
 the file $SINEW_CHANGES are committed exactly once.
 
-On SIGTERM, the worker finishes its running tasks and exits. SIGINT kills them, which counts as a
-failed attempt.
+On SIGTERM, the worker finishes its running tasks and exits. SIGINT kills them. A run that does not
+succeed during either uses up no attempt.
 
 Examples:
   sinew queue work mail --parallel 8 -- ./send

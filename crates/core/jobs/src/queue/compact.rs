@@ -1,0 +1,68 @@
+//! The compact form of a small task, from cluster version 7 on: one key, `i/ID`, has its payload and its first state.
+//!
+//! Invariant: `i/ID` is written only by the addition, and by the commit of a first run. Every other step writes the
+//! status `s/ID`, which from then on takes precedence, so that the task continues like one in the general form.
+
+use base::Revision;
+use bytes::Bytes;
+use mvcc::{Compare, KeyValue, Op, Put};
+use serde::{Deserialize, Serialize};
+
+use crate::keys::{self, Group, LaneKeys};
+use crate::record::{Damaged, damaged, split_body, with_body};
+use crate::txn;
+
+/// The largest payload and the largest result in this form. A commit copies the payload, which for a larger one would
+/// cost more than the keys that it saves.
+pub(crate) const BYTES_MAX: usize = 4096;
+/// How the value of a committed task begins.
+const COMMITTED: &[u8] = br#"{"state":"committed""#;
+
+/// The value of `i/ID`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Compact {
+    /// Ready or delayed as it was added, or committed.
+    pub(crate) state: Group,
+    /// When it is due, or the token of the run that has committed it.
+    pub(crate) position: u64,
+    pub(crate) payload: Bytes,
+    pub(crate) result: Bytes,
+}
+
+/// The first line of the value. The payload and the result follow.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    state: Group,
+    position: u64,
+    #[serde(default, skip_serializing_if = "crate::record::is_usual")]
+    result_bytes: usize,
+}
+
+impl Compact {
+    pub(crate) fn read(kv: &KeyValue) -> Result<Self, Damaged> {
+        let (Head { state, position, result_bytes }, mut payload) = split_body(kv)?;
+        let end = payload.len().checked_sub(result_bytes).ok_or_else(|| damaged(&kv.key, &"its result is cut off"))?;
+        let result = payload.split_off(end);
+        Ok(Self { state, position, payload, result })
+    }
+
+    pub(crate) fn put(&self, lane: &LaneKeys, id: &str) -> Op {
+        let head = Head { state: self.state, position: self.position, result_bytes: self.result.len() };
+        txn::put(lane.compact(id), with_body(&head, &[&self.payload[..], &self.result].concat()))
+    }
+}
+
+/// The task that was added at this revision has had no step yet, other than a claim.
+pub(crate) fn is_as_added(lane: &LaneKeys, id: &str, added: Revision) -> Vec<Compare> {
+    vec![txn::is_changed_at(lane.compact(id), added), txn::is_absent(lane.status(id))]
+}
+
+/// Whether a put changes the state of a task in a queue, instead of adding one.
+#[must_use]
+pub fn is_state_change(put: &Put) -> bool {
+    match keys::queue_key_kind(&put.key) {
+        None | Some(b"t") => false,
+        Some(b"i") => put.value.starts_with(COMMITTED),
+        Some(_) => true,
+    }
+}
