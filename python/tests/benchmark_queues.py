@@ -20,8 +20,12 @@ from typing import Any, Protocol, TypeAlias
 MODULE = Path(__file__).stem
 REDIS_URL = os.environ["BENCHMARK_REDIS_URL"]
 TASKS = 2000
+# Enough to last for a round.
+SINEW_TASKS = 100_000
 TASKS_PER_TRANSACTION = 50
 CONCURRENCIES = (1, 4)
+# Only threads are cheap enough for this many.
+MANY_THREADS = 64
 LATENCY_SAMPLES = 50
 POLL_INTERVAL_SECONDS = 0.05
 WARMUP_SECONDS_MAX = 1
@@ -32,6 +36,8 @@ Result: TypeAlias = Callable[[], Any]
 
 class System(Protocol):
     """A new, empty queue. Each imports only its own library, so that its workers start quickly."""
+
+    tasks: int
 
     def fill(self) -> None: ...
     def add(self) -> Result: ...
@@ -46,6 +52,8 @@ def handler(*_: object) -> float:
 
 
 class Sinew:
+    tasks = SINEW_TASKS
+
     def __init__(self, pool: str, name: str = "") -> None:
         import sinew
 
@@ -56,7 +64,7 @@ class Sinew:
         self.added = 0
 
     def fill(self) -> None:
-        while self.added < TASKS:
+        while self.added < self.tasks:
             self.db.transact(lambda tx: [self.queue.add(tx, None) for _ in range(TASKS_PER_TRANSACTION)])
             self.added += TASKS_PER_TRANSACTION
 
@@ -75,6 +83,8 @@ class Sinew:
 
 class RQ:
     """Its default worker forks for each task, which `SimpleWorker` avoids."""
+
+    tasks = TASKS
 
     def __init__(self) -> None:
         import rq
@@ -97,6 +107,8 @@ class RQ:
 
 
 class Celery:
+    tasks = TASKS
+
     def __init__(self) -> None:
         self.results = empty_redis(1)
         self.app = celery_app()
@@ -184,9 +196,9 @@ def rate(system: System, concurrency: int, seconds: float) -> float:
     system.fill()
     with working(system, concurrency):
         wait_for(system, 1)
-        first = poll(system, TASKS // 10, WARMUP_SECONDS_MAX)
+        first = poll(system, system.tasks // 10, WARMUP_SECONDS_MAX)
         started = time.monotonic()
-        last = poll(system, TASKS * 9 // 10, seconds)
+        last = poll(system, system.tasks * 9 // 10, seconds)
         return (last - first) / (time.monotonic() - started)
 
 
@@ -218,6 +230,8 @@ def main(rounds: int, seconds: float) -> None:
         cells = " | ".join(f"{median(rates[name, count]):,.0f}" for count in CONCURRENCIES)
         latencies = latencies_ms(create())
         print(f"| {name} | {cells} | {median(latencies):.1f} | {max(latencies):.1f} |", flush=True)
+    many = median(rate(Sinew("parallel"), MANY_THREADS, seconds) for _ in range(rounds))
+    print(f"\nSinew, {MANY_THREADS} threads: {many:,.0f} tasks/s")
 
 
 if __name__ == "__main__":

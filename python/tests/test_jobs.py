@@ -58,7 +58,7 @@ def test_failures_affect_only_their_tasks(db: Client) -> None:
 def test_conflict_repeats_the_task(db: Client) -> None:
     def handle(task: Task) -> None:
         task.tx[task.target] = (task.tx.get(task.target) or b"") + b"+"
-        if task.attempt == 1:
+        if db.get(task.target) is None:
             db.put(task.target, "other")
 
     db.submit("conflict", [sinew.NewTask(target="target")], pause=0)

@@ -159,8 +159,8 @@ def test_failed_tasks_are_listed_and_retried(db: Client) -> None:
 def test_refused_addition_fails_its_transaction(db: Client) -> None:
     queue = db.queue("refusing")
     check_refused(db, queue, sinew.Error, "payload", "x" * 1_000_001)
-    with pytest.raises(sinew.Error, match="at most 1,800 tasks"):
-        db.transact(lambda tx: [queue.add(tx, "") for _ in range(2000)])
+    with pytest.raises(sinew.Error, match="at most 2,000 tasks"):
+        db.transact(lambda tx: [queue.add(tx, "") for _ in range(2500)])
     with db.lock("queue-producer") as held:
         task = queue.add(held, "")
     check_refused(held, queue, sinew.FenceLost, "fence")

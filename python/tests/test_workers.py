@@ -3,6 +3,7 @@
 import shutil
 import signal
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -84,6 +85,21 @@ def test_interrupted_worker_reports_its_running_task(db: Client, caplog: pytest.
         db.work(job.name, handle)
     signal.signal(signal.SIGUSR1, previous)
     assert list(job.committed().values()) == [b"finished"]
+
+
+def test_sigterm_ends_the_worker_of_a_job_after_its_running_task(db: Client, server: Cluster) -> None:
+    program = """
+import os, signal, time, sinew
+def handle(task):
+    os.kill(os.getpid(), signal.SIGTERM)
+    while not task.draining:
+        time.sleep(0.01)
+sinew.connect().work("terminated", handle)
+"""
+    job = db.submit("terminated", ["a", "b"])
+    worker = subprocess.run([sys.executable, "-c", program], env=server.environment(), check=False)
+    assert worker.returncode == -signal.SIGTERM
+    assert len(job.committed()) == 1
 
 
 def test_worker_serves_a_schedule_until_it_is_removed(db: Client, server: Cluster, pool: ThreadPoolExecutor) -> None:

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use api::etcdserverpb::AuthUserChangePasswordRequest;
 use api::etcdserverpb::auth_client::AuthClient;
+use api::etcdserverpb::{AuthUserChangePasswordRequest, SnapshotRequest};
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::support::auth::{Admin, sign_in, sign_in_with, with};
+use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
 use crate::support::cluster::Cluster;
 use crate::support::contention::wait_for_count;
 use crate::support::files::{file, path};
@@ -29,7 +29,12 @@ async fn with_tasks(cluster: &Cluster, name: &str, settings: pb::QueueSettings, 
 fn workers_that_cannot_run_or_are_stopped_use_up_no_attempt() {
     run(async {
         let cluster = Cluster::start(1).await;
-        tokio::join!(check_broken(&cluster), check_killed_while_draining(&cluster), check_stopped_jobs(&cluster));
+        tokio::join!(
+            check_broken(&cluster),
+            check_idle_process_exits(&cluster),
+            check_killed_while_draining(&cluster),
+            check_stopped_jobs(&cluster)
+        );
     });
 }
 
@@ -38,6 +43,18 @@ async fn check_broken(cluster: &Cluster) {
     let worker = start(queue(cluster, "work broken -- true").env("TMPDIR", "/dev/null/missing")).ended().await;
     assert!(worker.status.code() == Some(1) && worker.output.contains("cannot create"), "{}", worker.output);
     mail.reaches([3, 0, 0, 0]).await;
+}
+
+async fn check_idle_process_exits(cluster: &Cluster) {
+    let mail = with_tasks(cluster, "lines", pb::QueueSettings { tries: 1, ..Default::default() }, 0).await;
+    let worker = start(queue(cluster, "work lines --lines -- sh -c").arg("read task; echo; echo exits >&2"));
+    for number in 1..=2 {
+        mail.add(&number.to_string(), "", 0).await.expect("an addition");
+        assert_eq!(mail.finished(&number.to_string()).await.expect("a task").state, "committed");
+        worker.prints_times(number, "exits").await;
+        // Nothing shows that the worker has noticed the exit.
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 async fn check_killed_while_draining(cluster: &Cluster) {
@@ -110,11 +127,14 @@ fn the_lanes_of_an_empty_queue_change_beside_its_worker() {
 }
 
 #[test]
-fn a_worker_whose_password_has_changed_gets_no_further_task() {
+fn a_worker_and_a_snapshot_end_when_the_password_changes() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mail = with_tasks(&cluster, "mail", pb::QueueSettings::default(), 3).await;
+        for number in 0..32 {
+            client.put(&format!("large/{number}"), vec![number; 1_000_000]).await.expect("a put");
+        }
         let mut admin = Admin::new(client.channel());
         admin.add_user("ann", Some((api::authpb::permission::Type::Readwrite, "sinew-jobs/", "sinew-jobs0"))).await;
         admin.enable().await;
@@ -123,8 +143,20 @@ fn a_worker_whose_password_has_changed_gets_no_further_task() {
         let held = old.take().await;
 
         let root = sign_in(client.channel(), "root").await.expect("a token");
-        let change = AuthUserChangePasswordRequest { name: "ann".into(), password: "new".into(), ..Default::default() };
-        AuthClient::new(client.channel()).user_change_password(with(&root, change)).await.expect("a change");
+        let mut snapshot =
+            client.maintenance().snapshot(with(&root, SnapshotRequest {})).await.expect("a stream").into_inner();
+        for name in ["ann", "root"] {
+            let change =
+                AuthUserChangePasswordRequest { name: name.into(), password: "new".into(), ..Default::default() };
+            AuthClient::new(client.channel()).user_change_password(with(&root, change)).await.expect("a change");
+        }
+        let refusal = loop {
+            match snapshot.message().await {
+                Ok(piece) => assert!(piece.is_some(), "the whole snapshot was sent"),
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(refusal.message(), DENIED);
         let token = sign_in_with(client.channel(), "ann", "new".to_owned()).await.expect("a token");
         let mut new = mail.try_worker(Vec::new(), Some(&token)).await.expect("a stream");
         old.send(work_request::Is::Ready(pb::Ready { more: 1 }));

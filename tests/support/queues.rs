@@ -1,4 +1,4 @@
-//! Uses queues through the command line, or the gRPC API alone: opens them, adds and follows tasks, and acts as a worker.
+//! Uses queues through the command line or the gRPC API: opens them, adds and follows tasks, and acts as a worker.
 
 use api::etcdserverpb::request_op::Request as Op;
 use api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, TxnResponse};

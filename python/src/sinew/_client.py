@@ -19,6 +19,7 @@ from ._observer import Observer
 from ._options import Ack, CommitProtocol, Isolation
 from ._queues import Queue, QueueSettings
 from ._registration import Registration
+from ._signals import stopping_on_sigterm
 from ._task import Handler
 from ._transaction import Transaction
 from ._watch import Watch
@@ -181,8 +182,12 @@ class Client:
         """Runs tasks until the job has ended, or until `stop` is set and the running tasks are reported.
 
         With the name of a schedule, it runs all its jobs until that is removed, or without `follow` only the next one.
+        In the main thread, SIGTERM takes effect once the running tasks are reported.
         """
-        Worker(self._handle, handler, parallel, stop or threading.Event(), None).work(job, follows=bool(follow))
+        stop = stop or threading.Event()
+        # Returning would let the program take the job for ended.
+        with stopping_on_sigterm(stop, terminates=True):
+            Worker(self._handle, handler, parallel, stop, None).work(job, follows=bool(follow))
 
     def queue(self, name: str, *, codec: Codec = BYTES, **settings: Unpack[QueueSettings]) -> Queue:
         """Creates a queue unless it exists, and applies the given settings. `codec` converts payloads and results."""

@@ -15,13 +15,13 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from multiprocessing.connection import Connection as Pipe
 from time import monotonic
-from types import FrameType
 from typing import Any, cast
 
 from . import _core
 from ._blocking import after, finish
 from ._codecs import Codec
 from ._connection import Connection, Handle
+from ._signals import catch_signal
 from ._task import Done, QueueHandler, Report, Task, failure, handle
 from ._transaction import Transaction
 
@@ -135,21 +135,6 @@ def close_all(children: list[Child]) -> None:
     finally:
         for child in children:
             child.kill()
-
-
-def catch_signal(number: int, handler: Callable[[int, FrameType | None], None]) -> None:
-    """Sets a handler for this process only. A fork, as in a task's `multiprocessing.Pool`, can still be terminated."""
-    pid = os.getpid()
-    previous = signal.getsignal(number)
-
-    def on_signal(_: int, frame: FrameType | None) -> None:
-        if os.getpid() == pid:
-            handler(number, frame)
-        else:
-            signal.signal(number, previous)
-            signal.raise_signal(number)
-
-    signal.signal(number, on_signal)
 
 
 def pack_setup(client: Handle, handler: QueueHandler, codec: Codec) -> bytes:

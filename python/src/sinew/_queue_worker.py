@@ -7,17 +7,14 @@ the worker instead.
 import atexit
 import math
 import queue
-import signal
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from types import FrameType
 
 from ._codecs import Codec
 from ._connection import Handle
 from ._logs import log
-from ._processes import Child, catch_signal, close_all, pack_setup
+from ._processes import Child, close_all, pack_setup
+from ._signals import stopping_on_sigterm
 from ._task import Failed, QueueHandler, Report, Task
 from ._worker import STOP_POLL_INTERVAL_SECONDS, Worker
 
@@ -39,7 +36,7 @@ def work(
     stop = stop or threading.Event()
     kind = ProcessWorker if processes else Worker
     worker = kind(handle, handler, processes or parallel, stop, codec)
-    with _stopping_on_sigterm(stop):
+    with stopping_on_sigterm(stop):
         worker.work(name, follows=False)
 
 
@@ -121,29 +118,3 @@ class ProcessWorker(Worker):
 
     def _close_children(self) -> None:
         close_all(self._children)
-
-
-@contextmanager
-def _stopping_on_sigterm(stop: threading.Event) -> Iterator[None]:
-    """The application's own handler is still called."""
-    is_first = True
-    previous = signal.getsignal(signal.SIGTERM)
-
-    def on_sigterm(number: int, frame: FrameType | None) -> None:
-        nonlocal is_first
-        # A second signal may interrupt this function while it holds the lock of the event.
-        if is_first:
-            is_first = False
-            stop.set()
-        if callable(previous):
-            previous(number, frame)
-
-    # Only the main thread can set a handler, and one that was set outside Python could not be restored.
-    if threading.current_thread() is not threading.main_thread() or previous is None:
-        yield
-        return
-    catch_signal(signal.SIGTERM, on_sigterm)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)

@@ -134,7 +134,7 @@ impl Transaction {
     fn explain(&self, error: Error) -> Error {
         match error.kind() {
             ErrorKind::TooLarge if self.has_additions => {
-                error.with_advice("each new task takes several operations: add at most 1,800 tasks in one transaction")
+                error.with_advice("each new task takes several operations: add at most 2,000 tasks in one transaction")
             }
             // Without a status, it has this advice already.
             ErrorKind::PermissionDenied if !self.ids.is_empty() && error.grpc_code().is_some() => {

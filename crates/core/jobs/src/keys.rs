@@ -398,7 +398,7 @@ impl LaneKeys {
         self.key_of_id("s/", id)
     }
 
-    /// A [compact](crate::queue::compact) task.
+    /// A [compact](crate::compact) task.
     #[must_use]
     pub fn compact(&self, id: &str) -> Bytes {
         self.key_of_id("i/", id)

@@ -17,6 +17,7 @@
 //! | [`query`] | reads that take several requests |
 //! | [`candidates`] | which task of a job is claimed next |
 //! | [`queue`] | jobs that stay open, and whose tasks have IDs |
+//! | [`compact`] | the form of their small tasks |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
 //! | [`roster`] | which worker gets a task, and how long one that has left keeps its runs |
@@ -36,6 +37,7 @@ pub mod batch;
 pub mod candidates;
 pub mod changes;
 pub mod clock;
+pub mod compact;
 pub mod control;
 pub mod count;
 pub mod cron;

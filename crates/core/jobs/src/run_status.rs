@@ -8,7 +8,7 @@ use base::Revision;
 use base::planted::{Defect, planted};
 use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
-use crate::batch::{self, PARTS_MAX};
+use crate::batch;
 use crate::keys::{self, Group, LaneKeys, State};
 use crate::query::Query;
 use crate::queue::shared_claim;
@@ -136,7 +136,8 @@ fn read_named(lane: &LaneKeys, index: u32, token: Revision) -> Vec<Op> {
         return vec![running, txn::get(lane.state(&State::Committed, index))];
     }
     // The ID is unknown, but only the claims of one batch share a token.
-    let committed = txn::first_of(lane.queued(Group::Committed, token.0.unsigned_abs(), ""), PARTS_MAX);
+    let committed = txn::first_of(lane.queued(Group::Committed, token.0.unsigned_abs(), ""), 0);
+    let committed = RangeRequest { keys_only: true, ..committed };
     // A bound of 0 would select all claims.
     let created = token.max(Revision(1));
     let claims = txn::first_of(lane.shared_claims(), 0);

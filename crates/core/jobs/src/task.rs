@@ -10,8 +10,8 @@ use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
 use crate::changes::Changes;
+use crate::compact::{self, Compact};
 use crate::keys::{Entry, Group, LaneKeys, Repeated, State};
-use crate::queue::compact::{self, Compact};
 use crate::record::{
     Committed, Damaged, Holder, JobRecord, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body,
     with_body,
@@ -34,7 +34,7 @@ pub struct IdleTask {
     pub changed: Revision,
     /// Its earlier runs.
     pub past: TaskHistory,
-    /// Whether it is a [compact](crate::queue::compact) task that has had no step since its addition.
+    /// Whether it is a [compact](crate::compact) task that has had no step since its addition.
     pub is_as_added: bool,
 }
 
@@ -296,11 +296,8 @@ pub(crate) fn claimed_run(
         }));
     }
     let stored = ranges(result).next().flatten().map(|running| Run::read(idle.index, running)).transpose()?;
-    // The same session and time mean that this very claim succeeded, and only its response was lost.
-    let is_this_claim = |it: &Holder| {
-        it.session == holder.session && it.since_ms == holder.since_ms && it.past.queued == holder.past.queued
-    };
-    Ok(stored.filter(|run| is_this_claim(&run.holder)))
+    // Unless this pool has adopted the run, an earlier attempt has succeeded, and only its response was lost.
+    Ok(stored.filter(|run| run.holder.session == holder.session && run.holder.past.queued == holder.past.queued))
 }
 
 /// How users know a task within its job: by its ID, or else by its number.

@@ -92,6 +92,8 @@ struct Held {
     refusal: Option<Outcome>,
     /// It has its payload from a shared claim, and no report has been sent.
     may_commit_compactly: bool,
+    /// Its report has waited for space. Adoptions keep it from being reclaimed meanwhile.
+    has_stalled: bool,
     /// When a scan first saw it in this pool. The time in the run itself may come from another host's clock.
     noticed_ms: Option<u64>,
 }
@@ -105,6 +107,7 @@ impl Held {
             is_stopping: false,
             refusal: None,
             may_commit_compactly: false,
+            has_stalled: false,
             noticed_ms: None,
         }
     }
@@ -287,7 +290,16 @@ impl WorkerPool {
     }
 
     fn startable_suspects(&self) -> usize {
-        if self.record.job.state == JobState::Open { self.suspects.len().min(self.suspect_slots) } else { 0 }
+        if self.record.job.state == JobState::Open { self.free_suspects().take(self.suspect_slots).count() } else { 0 }
+    }
+
+    /// The suspects whose numbers no run of this pool has.
+    fn free_suspects(&self) -> impl Iterator<Item = u32> {
+        self.suspects.numbers().filter(|index| !self.is_busy_with(*index))
+    }
+
+    fn is_busy_with(&self, index: u32) -> bool {
+        self.held.contains_key(&index) || self.claiming.contains(&index)
     }
 
     /// In a queue, when the task became due that one more worker would get.
@@ -320,9 +332,8 @@ impl WorkerPool {
     pub fn adopt(&mut self, run: Run) -> bool {
         let index = run.index;
         match self.held.get_mut(&index) {
-            Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
-                return false;
-            }
+            Some(held) if held.run.token != run.token || held.is_stopping => return false,
+            Some(Held { end: Some(End::Lost | End::Interrupted), .. }) => return false,
             // It was read before this pool gave it a key of its own.
             Some(Held { run: Run { claim: Claim::Own { .. }, .. }, .. })
                 if matches!(run.claim, Claim::Shared { .. }) => {}
@@ -344,9 +355,15 @@ impl WorkerPool {
     /// A worker has ended its run. Nothing happens if the task is no longer held.
     pub fn finished(&mut self, index: u32, token: Revision, end: End) {
         let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token) else { return };
-        if held.end.is_none() {
-            held.end = Some(end);
-            self.push(Step::Report(index));
+        match (&held.end, &end) {
+            (None, _) => {
+                held.end = Some(end);
+                self.push(Step::Report(index));
+            }
+            (Some(End::Done(..)), _) => {}
+            // The run is already ending without this result.
+            (Some(_), End::Done(..)) => drop(held.refusal.get_or_insert(Outcome::Refused)),
+            (Some(_), _) => {}
         }
     }
 

@@ -42,13 +42,6 @@ pub struct Additions {
     samples: Mutex<BTreeMap<String, Arc<Sample>>>,
 }
 
-/// What became of a request with steps that add tasks.
-enum Sent<T> {
-    Done(T),
-    /// It was not applied, because the steps were built for a queue that has since been removed or got other lanes.
-    Outdated(String),
-}
-
 /// One read of a queue, which may not have happened yet.
 struct Sample {
     name: String,
@@ -72,7 +65,7 @@ impl Additions {
     }
 
     /// Runs a client's transaction with `send`, after replacing its additions.
-    pub async fn execute<T, F>(&self, context: &Context, txn: Txn, send: impl Fn(Txn) -> F) -> Result<T, Error>
+    pub async fn execute<T, F>(&self, context: &Context, mut txn: Txn, send: impl Fn(Txn) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -82,16 +75,8 @@ impl Additions {
         // Boxed, so that it does not enlarge the future of every transaction.
         Box::pin(async {
             let client = self.access.client(context.clone());
-            let mut outdated = String::new();
-            for _ in 0..ATTEMPTS_MAX {
-                let mut expanded = txn.clone();
-                self.expand(&client, &mut expanded.success).await?;
-                match self.send_steps(&client, expanded, &send).await? {
-                    Sent::Done(response) => return Ok(response),
-                    Sent::Outdated(name) => outdated = name,
-                }
-            }
-            Err(changed(&outdated))
+            self.expand(&client, &mut txn.success).await?;
+            self.send_steps(&client, txn, &send).await
         })
         .await
     }
@@ -109,10 +94,7 @@ impl Additions {
         if Step::all(&mut txn.success).is_empty() {
             return send(txn).await;
         }
-        match Box::pin(self.send_steps(client, txn, &send)).await? {
-            Sent::Done(response) => Ok(response),
-            Sent::Outdated(name) => Err(changed(&name)),
-        }
+        Box::pin(self.send_steps(client, txn, &send)).await
     }
 
     /// Replaces each addition among `ops` in place. After an error, the request must not be executed.
@@ -125,8 +107,8 @@ impl Additions {
         self.samples.lock().remove(name);
     }
 
-    /// Sends a request again after a rejection, without the steps whose tasks exist already.
-    async fn send_steps<T, F>(&self, client: &Client, mut txn: Txn, send: &impl Fn(Txn) -> F) -> Result<Sent<T>, Error>
+    /// Sends a request again after a rejection, once its additions are corrected.
+    async fn send_steps<T, F>(&self, client: &Client, mut txn: Txn, send: &impl Fn(Txn) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -134,25 +116,42 @@ impl Additions {
             // A task that adds its own ID writes a key twice.
             let rejection = match send(txn.clone()).await {
                 Err(error @ Error::Rejected(Reject::KeyNotFound | Reject::DuplicateKey)) => error,
-                result => return result.map(Sent::Done),
+                result => return result,
             };
-            let obstacles = obstacles(client, &mut txn).await.map_err(not_applied)?;
+            let is_corrected = self.correct(client, &mut txn).await.map_err(not_applied)?;
             // The task that was in the way may have expired since. Otherwise the cause is another operation.
-            if obstacles.is_empty() && attempt > 1 {
+            if !is_corrected && attempt > 1 {
                 return Err(rejection);
             }
-            for obstacle in obstacles {
-                match obstacle {
-                    Obstacle::SameTask => {}
-                    Obstacle::OtherTask(refusal) => return Err(refused(refusal)),
-                    Obstacle::OtherQueue(name) => {
-                        self.forget(&name);
-                        return Ok(Sent::Outdated(name));
+        }
+        // A permanent error, so that a pool fails only the result that has caused it.
+        Err(Error::precondition("a queue or its tasks keep changing, or one of its keys was edited by hand"))
+    }
+
+    /// Disables the additions of a rejected request whose tasks exist already, and rebuilds those whose queues have
+    /// changed. Returns whether there were any.
+    async fn correct(&self, client: &Client, rejected: &mut Txn) -> Result<bool, Error> {
+        let rejected_at = Instant::now();
+        let mut steps = Step::all(&mut rejected.success);
+        let mut is_corrected = false;
+        while !steps.is_empty() {
+            let checked = steps.split_off(steps.len().saturating_sub(batch::PARTS_MAX));
+            let reads = checked.iter().map(|step| Op::Txn(step.request())).collect();
+            let (_, result) = client.txn(txn::always(reads)).await?;
+            for (mut step, result) in checked.into_iter().zip(batch::results(result)) {
+                match step.on_response(&result) {
+                    None => continue,
+                    Some(Obstacle::SameTask) => {}
+                    Some(Obstacle::OtherTask(refusal)) => return Err(refused(refusal)),
+                    Some(Obstacle::OtherQueue) => {
+                        let queue = self.sample(step.queue(), rejected_at).await?;
+                        step.rebuild(&queue.record, client.layout()).map_err(refused)?;
                     }
                 }
+                is_corrected = true;
             }
         }
-        Err(Error::conflict("other requests keep adding tasks with the same IDs: retry"))
+        Ok(is_corrected)
     }
 
     async fn replace(&self, client: &Client, ops: &mut [Op]) -> Result<(), Error> {
@@ -324,23 +323,6 @@ async fn has_all(client: &Client, record: &JobRecord, ids: &BTreeMap<&str, &Byte
         }
     }
     Ok(true)
-}
-
-/// What the additions of a rejected request have met. It disables those whose tasks exist already.
-async fn obstacles(client: &Client, rejected: &mut Txn) -> Result<Vec<Obstacle>, Error> {
-    let mut steps = Step::all(&mut rejected.success);
-    let mut obstacles = Vec::new();
-    while !steps.is_empty() {
-        let checked = steps.split_off(steps.len().saturating_sub(batch::PARTS_MAX));
-        let (_, result) = client.txn(txn::always(checked.iter().map(|step| Op::Txn(step.request())).collect())).await?;
-        let responses = checked.into_iter().zip(batch::results(result));
-        obstacles.extend(responses.filter_map(|(step, result)| step.on_response(&result)));
-    }
-    Ok(obstacles)
-}
-
-fn changed(queue: &str) -> Error {
-    Error::conflict(format!("the queue {queue:?} was removed or has got other lanes meanwhile: retry"))
 }
 
 /// A read without a response says nothing about the write that needed it, which is known not to be applied.

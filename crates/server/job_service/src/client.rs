@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base::{ClusterVersion, LeaseId, NodeId, Revision};
+use jobs::compact;
 use jobs::queue::addition::Layout;
-use jobs::queue::compact;
 use jobs::{JobRecord, Query};
 use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};

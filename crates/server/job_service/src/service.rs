@@ -137,6 +137,10 @@ impl pb::jobs_server::Jobs for JobsService {
             .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
         let additions = Arc::clone(&self.additions);
         tokio::spawn(async move {
+            if hello.draining {
+                // If the pool has stopped, the next message notices that.
+                let _ = pool.send(Event::Draining(id));
+            }
             let refused = work_stream::listen(id, &pool, &additions, &client, requests).await.err();
             if let Some(status) = refused {
                 // Best effort: the worker is dropped in any case.

@@ -304,11 +304,8 @@ impl WorkerPoolHost {
             }
             Event::Left(id) => self.on_left(id),
             Event::Begin(id, pool, run, target) => {
-                let run_id = (run.index, run.token);
-                self.unsent.remove(&run_id);
-                if self.dismissal.is_some() {
-                    self.withdraw(id, run_id, End::Released);
-                } else if self.roster.worker_of(run_id) == Some(id) {
+                // It may have been stopped meanwhile, or its worker may have left. A dismissal is about to stop it.
+                if self.dismissal.is_none() && self.unsent.remove(&(run.index, run.token)).is_some() {
                     self.begin(id, pool, &run, target);
                 }
             }
@@ -418,13 +415,20 @@ impl WorkerPoolHost {
         }
     }
 
+    /// Ends a run that its worker has not received, unless that has happened. The worker still waits for a task.
+    fn cancel_unsent(&mut self, id: u64, run: RunId, end: End) {
+        if self.unsent.remove(&run).is_some() {
+            self.roster.remove(run);
+            self.roster.add_capacity(id, 1);
+            self.pools.finished(run.0, run.1, end);
+        }
+    }
+
     /// Handles an unreadable target. The task has not started, so this does not count as an attempt.
     fn on_target_unreadable(&mut self, id: u64, run: &Run, error: &Error) {
-        self.roster.remove((run.index, run.token));
-        self.unsent.remove(&(run.index, run.token));
-        self.pools.finished(run.index, run.token, End::unread(&run.task));
+        self.cancel_unsent(id, (run.index, run.token), End::unread(&run.task));
         if !matches!(error, Error::Rejected(Reject::PermissionDenied)) {
-            return self.take(Event::Ready(id, 1));
+            return;
         }
         let target = run.task.target.as_deref().unwrap_or_default();
         self.dismiss(Status::permission_denied(format!(
@@ -530,14 +534,16 @@ impl WorkerPoolHost {
             Effect::Start(run) => self.start(pool, run),
             Effect::Stop(index, token, StopReason::Moved) => self.on_moved((index, token)),
             Effect::Stop(index, token, stop_reason) => {
+                if let Some(&id) = self.unsent.get(&(index, token)) {
+                    return self.cancel_unsent(id, (index, token), End::Released);
+                }
                 if let Some(id) = self.roster.remove((index, token)) {
                     if stop_reason == StopReason::Late {
                         self.roster.mark_unresponsive(id);
                     }
                     self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
                 }
-                let has_started = self.unsent.remove(&(index, token)).is_none();
-                self.pools.finished(index, token, if has_started { stop_reason.end() } else { End::Released });
+                self.pools.finished(index, token, stop_reason.end());
             }
             Effect::Reported(index, token, result) => {
                 if let Some(id) = self.roster.remove((index, token)) {

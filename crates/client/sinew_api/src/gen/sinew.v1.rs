@@ -2386,6 +2386,9 @@ pub struct Hello {
     /// The worker does not use `Task.key`, so runs of a queue may share one key, which is faster.
     #[prost(bool, tag = "4")]
     pub shares_claims: bool,
+    /// The worker is already stopping, as after `Draining`.
+    #[prost(bool, tag = "5")]
+    pub draining: bool,
 }
 /// Announces capacity for tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7652,7 +7655,8 @@ pub mod queues_server {
 /// How far a copy is behind its source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyProgress {
-    /// The URL or directory of a backup; empty for a standby.
+    /// The URL or directory of a backup; empty for a standby. From cluster version 7 on, a standby also reports to its
+    /// source as `standby:ID`, which only keeps the history that it needs.
     #[prost(string, tag = "1")]
     pub archive: ::prost::alloc::string::String,
     /// The copy is complete up to this revision. 0 if it has nothing yet.

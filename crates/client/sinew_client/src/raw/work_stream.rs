@@ -404,7 +404,9 @@ impl<R: Runner> Worker<R> {
     /// Begins the requests of a stream with the runs that this worker holds, and its unacknowledged reports.
     fn greet(&mut self) -> mpsc::UnboundedReceiver<pb::WorkRequest> {
         let held = self.runs.keys().map(|&(task, token)| pb::Run { task, token }).collect();
-        let hello = pb::Hello { job: self.jobs.clone(), held, batches: true, shares_claims: self.shares_claims };
+        let draining = self.stopper.phase() != Phase::Working;
+        let hello =
+            pb::Hello { job: self.jobs.clone(), held, batches: true, shares_claims: self.shares_claims, draining };
         let (mut outbox, requests) = Outbox::open(hello);
         for report in self.runs.values().filter_map(|running| running.report.clone()) {
             outbox.push(report);
@@ -463,7 +465,7 @@ impl<R: Runner> Worker<R> {
         self.send(report);
     }
 
-    /// Sends the reports, with a request for a task for each free slot. Returns until when they wait for others instead.
+    /// Sends the reports, with a request for a task for each free slot. Returns until when they wait instead.
     fn maybe_flush(&mut self) -> Option<Instant> {
         let requests = self.requests.as_mut().filter(|_| self.is_open)?;
         let is_working = self.stopper.phase() == Phase::Working;

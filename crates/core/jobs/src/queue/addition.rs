@@ -1,14 +1,14 @@
 //! Adds a task to a queue, as a part of any transaction.
 //!
-//! Invariant: if the enclosing transaction commits, the queue has a task with the ID and the payload. An addition writes
-//! only the keys of that ID, so producers do not conflict.
+//! Invariant: if the enclosing transaction commits, the queue has a task with the ID and the payload. An addition
+//! writes only the keys of that ID, so producers do not conflict.
 
 use bytes::Bytes;
 use mvcc::{CompareTarget, KeyValue, Op, Put, RangeRequest, Txn, TxnResult};
 
-use super::compact::{self, Compact};
 use super::definition::{self, DURATION_MS_MAX, Refusal};
-use crate::keys::{self, ID_BYTES_MAX, LaneKeys, State};
+use crate::compact::{self, Compact};
+use crate::keys::{self, Group, ID_BYTES_MAX, LaneKeys, State};
 use crate::record::{JobRecord, Queued, TaskHistory};
 use crate::{task, txn};
 
@@ -31,7 +31,7 @@ pub struct Addition {
 pub enum Layout {
     /// Only the general one, which members of 0.6 can read.
     General,
-    /// Small tasks are [compact](super::compact).
+    /// Small tasks are [compact](crate::compact).
     Compact,
 }
 
@@ -97,8 +97,8 @@ pub enum Obstacle {
     SameTask,
     /// Its ID belongs to a task with another payload.
     OtherTask(Refusal),
-    /// The queue with this name has been removed, or has other lanes.
-    OtherQueue(String),
+    /// The queue has been removed, or has other lanes: see [`Step::rebuild`].
+    OtherQueue,
 }
 
 impl<'a> Step<'a> {
@@ -132,11 +132,11 @@ impl<'a> Step<'a> {
     }
 
     /// Takes the response to [`Self::request`].
-    pub fn on_response(self, result: &TxnResult) -> Option<Obstacle> {
+    pub fn on_response(&mut self, result: &TxnResult) -> Option<Obstacle> {
         let mut found = task::ranges(result);
         let lanes = found.next().flatten().map(|kv| CompareTarget::Value(kv.value.clone()));
         if lanes.as_ref() != self.txn.compares.first().map(|accepts| &accepts.target) {
-            return Some(Obstacle::OtherQueue(self.lane.job().to_owned()));
+            return Some(Obstacle::OtherQueue);
         }
         if !result.succeeded {
             let stored = found.flatten().last()?;
@@ -147,6 +147,25 @@ impl<'a> Step<'a> {
         }
         *self.txn = nothing(&self.lane, &self.id);
         Some(Obstacle::SameTask)
+    }
+
+    /// The name of its queue.
+    #[must_use]
+    pub fn queue(&self) -> &str {
+        self.lane.job()
+    }
+
+    /// Adds the same task, due at the same time, to the queue as it is now.
+    ///
+    /// # Errors
+    /// The job of that name accepts no task.
+    pub fn rebuild(self, record: &JobRecord, layout: Layout) -> Result<(), Refusal> {
+        let state = |op: &Op| if let Op::Put(put) = op { self.lane.read_queued(&put.key) } else { None };
+        let (group, due_ms, _) = self.txn.success.iter().find_map(state).unwrap_or((Group::Ready, 0, String::new()));
+        let delay_ms = u64::from(group == Group::Delayed);
+        let addition = Addition { payload: self.payload(), id: self.id, delay_ms };
+        *self.txn = addition.step(record, layout, due_ms.saturating_sub(delay_ms))?;
+        Ok(())
     }
 
     fn payload(&self) -> Bytes {

@@ -9,8 +9,9 @@ use base::planted::{Defect, planted};
 use bytes::Bytes;
 use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
-use super::{compact, shared_claim};
+use super::shared_claim;
 use crate::batch::{GROUP_PARTS, grouped};
+use crate::compact;
 use crate::keys::{Group, LaneKeys};
 use crate::record::JobRecord;
 use crate::txn;

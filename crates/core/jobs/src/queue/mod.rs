@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`definition`] | creates a queue, and changes its settings |
 //! | [`addition`] | adds a task |
-//! | [`compact`], `shared_claim` | that path: one key for a task, and one for a group of runs |
+//! | `shared_claim` | that path, for [compact](crate::compact) tasks |
 //! | `window` | which task is claimed next |
 //! | [`status`] | finds, cancels or retries one task |
 //! | [`bulk`] | cancels or retries many |
@@ -18,7 +18,6 @@
 pub mod addition;
 pub mod backlog;
 pub mod bulk;
-pub mod compact;
 pub mod definition;
 pub mod expiry;
 pub(crate) mod shared_claim;

@@ -1,4 +1,4 @@
-//! Claims and commits [compact](super::compact) tasks in groups, so that a run needs no key of its own.
+//! Claims and commits [compact](crate::compact) tasks in groups, so that a run needs no key of its own.
 //!
 //! Invariant: a shared claim takes all its tasks or none, and its key `h/NAME` exists until each of its runs has ended
 //! or has a key of its own. The key is never changed, so it may list runs that have ended: the keys of a task decide.
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use mvcc::{KeyValue, Op, Txn, TxnResult};
 use serde::{Deserialize, Serialize};
 
-use super::compact::{self, Compact};
 use crate::changes::Changes;
+use crate::compact::{self, Compact};
 use crate::keys::{self, Group, LaneKeys};
 use crate::record::{Damaged, Holder, Queued, TaskHistory, damaged, decode, encode};
 use crate::task::{self, Claim, IdleTask, Run};
@@ -87,8 +87,11 @@ impl SharedClaim {
         let token = if result.succeeded { Some(revision) } else { found.next().flatten().map(|kv| kv.create_revision) };
         let Some(token) = token else { return Vec::new() };
         let started = |(idle, stored): (&IdleTask, Option<&KeyValue>)| {
-            let run = run(token, idle.changed, Holder { past: idle.past.clone(), ..self.holder.clone() });
-            let stored = stored.ok_or_else(|| task::missing(idle));
+            let changed = stored.map_or(Revision(0), |kv| kv.mod_revision);
+            // The run of a task that was edited before its claim must still be able to fail it.
+            let added = if changed < token { changed } else { idle.changed };
+            let run = run(token, added, Holder { past: idle.past.clone(), ..self.holder.clone() });
+            let stored = stored.filter(|_| changed == idle.changed).ok_or_else(|| task::missing(idle));
             (run, stored.and_then(Compact::read).map(|task| task.payload))
         };
         self.tasks.iter().zip(found).map(started).collect()

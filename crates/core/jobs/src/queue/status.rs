@@ -7,8 +7,8 @@ use base::Revision;
 use bytes::Bytes;
 use mvcc::{KeyValue, Txn, TxnResult};
 
-use super::compact::Compact;
 use super::shared_claim;
+use crate::compact::Compact;
 use crate::keys::{self, Group, LaneKeys, State};
 use crate::query::Query;
 use crate::record::{Damaged, Holder, JobRecord, Queued, Status, TaskHistory, damaged, split_body};

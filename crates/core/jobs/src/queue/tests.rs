@@ -80,13 +80,16 @@ impl Queue {
         self.apply(addition(id, delay_ms).step(&self.record(), self.layout, now_ms).unwrap());
     }
 
-    /// Why the store rejects a request with one addition. The request must succeed if that is only a repetition.
+    /// Why the store rejects a request with one addition. The request must succeed afterwards, unless the ID is taken.
     fn obstacle(&mut self, mut request: Txn) -> Option<Obstacle> {
         assert_eq!(self.try_apply(request.clone()).1, OutcomeResult::Rejected(Reject::KeyNotFound));
-        let step = Step::all(&mut request.success).remove(0);
+        let mut step = Step::all(&mut request.success).remove(0);
         let (_, result) = self.apply(step.request());
         let obstacle = step.on_response(&result);
-        if obstacle == Some(Obstacle::SameTask) {
+        if obstacle == Some(Obstacle::OtherQueue) {
+            step.rebuild(&self.record(), self.layout).unwrap();
+        }
+        if !matches!(obstacle, Some(Obstacle::OtherTask(_))) {
             self.apply(request);
         }
         obstacle
@@ -158,12 +161,12 @@ fn lanes_change_only_while_the_queue_keeps_no_task() {
         let step = definition::open("m", Some(&record), &Settings { lanes, ..Settings::default() }, Layout::Compact, 0);
         definition::check_opened(&record, &queue.apply(step.unwrap().unwrap()).1)
     };
-    let stale = addition("a", 0).step(&queue.record(), Layout::Compact, 0).unwrap();
+    let stale = addition("a", 5).step(&queue.record(), Layout::Compact, 10).unwrap();
     assert_eq!(set_lanes(&mut queue, 3), Ok(()));
-    assert_eq!(queue.obstacle(txn::always(vec![Op::Txn(stale)])), Some(Obstacle::OtherQueue("m".to_owned())));
     assert_eq!(set_lanes(&mut queue, 2), Ok(()));
     assert_eq!(queue.stored(keys::queue_prefix("m")).len(), 4);
-    queue.add("a", 0, 0);
+    assert_eq!(queue.obstacle(txn::always(vec![Op::Txn(stale)])), Some(Obstacle::OtherQueue));
+    assert_eq!([14, 15].map(|now_ms| queue.status("a").state(now_ms)), [Group::Delayed, Group::Ready]);
     assert_matches!(set_lanes(&mut queue, 1), Err(Refusal::Precondition(_)));
     assert_eq!(queue.record().lane_keys().len(), 2);
 }

@@ -88,10 +88,17 @@ impl WorkerPool {
         if !pending.is_brief {
             return self.steps.push_back(PendingStep { alone: true, is_brief: true, shared: false, ..pending });
         }
+        let unix_ms = self.unix_ms(now_ms);
         if let Step::Report(index) = pending.step
-            && let Some(held) = self.held.get(&index)
+            && let Some(held) = self.held.get_mut(&index)
         {
             self.effects.push(Effect::Stalled(index, held.run.token, reason.to_owned()));
+            let is_first = !std::mem::replace(&mut held.has_stalled, true);
+            // Otherwise the reaper would take the run for one that has timed out.
+            if is_first || unix_ms.saturating_sub(held.run.holder.since_ms) >= self.record.job.rules.timeout_ms {
+                held.run.holder.since_ms = unix_ms;
+                self.push_adoption(index);
+            }
         }
         if self.stalled.is_empty() {
             self.stalled_until_ms = now_ms + FULL_RETRY_MS;
@@ -186,7 +193,7 @@ impl WorkerPool {
                 held.run.claim = Claim::Own { created: revision };
                 held.run.holder.token = Some(token.0);
             }
-        } else if held.end.is_none() {
+        } else if held.end.is_none() || held.has_stalled {
             // A shared claim may still hold, if the session has expired or another task has the key of the run.
             let stored = task::run_with_number(&self.lane, &held.run, result).ok().flatten();
             let is_key_taken = stored.is_some_and(|stored| stored.holder.past.id() != held.run.holder.past.id());
@@ -197,6 +204,8 @@ impl WorkerPool {
                 Ownership::Kept if task::has_session(result) => self.push(Step::Adopt(index, token, session)),
                 // That session has expired too; the next one adopts the run.
                 Ownership::Kept => {}
+                // The response to its report decides.
+                Ownership::Moved | Ownership::Ended if held.end.is_some() => {}
                 Ownership::Moved => self.stop_and_drop(index, StopReason::Moved),
                 Ownership::Ended => self.stop_and_drop(index, StopReason::Lost),
             }
@@ -210,8 +219,9 @@ impl WorkerPool {
             self.suspects.on_missed();
         }
         match task::claimed(idle, holder, revision, result) {
-            Ok(Some(run)) => self.start(run),
-            Ok(None) => self.taken.release(idle.past.key.as_ref(), holder.slots),
+            // The pool may have adopted another run of the task meanwhile.
+            Ok(Some(run)) if !self.holds(run.index, run.token) => self.start(run),
+            Ok(_) => self.taken.release(idle.past.key.as_ref(), holder.slots),
             Err(damaged) => {
                 if self.window.is_some()
                     && let Ok(Some(run)) = task::claimed_run(idle, holder, revision, result)

@@ -20,8 +20,8 @@ pub(super) struct Suspects {
 }
 
 impl Suspects {
-    pub(super) fn len(&self) -> usize {
-        self.waiting.len()
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.waiting.keys().copied()
     }
 
     pub(super) fn insert(&mut self, idle: IdleTask) {
@@ -34,8 +34,8 @@ impl Suspects {
         self.has_missed |= self.waiting.insert(idle.index, idle).is_some_and(|other| other.past.id() != id.as_deref());
     }
 
-    pub(super) fn pop(&mut self) -> Option<IdleTask> {
-        self.waiting.pop_first().map(|(_, idle)| idle)
+    pub(super) fn take(&mut self, number: u32) -> Option<IdleTask> {
+        self.waiting.remove(&number)
     }
 
     /// Forgets the tasks with these numbers, whose keys have changed. The next scan covers those keys.

@@ -126,7 +126,8 @@ impl WorkerPool {
     /// Takes the task whose turn it is out of the queue.
     fn next_task(&mut self) -> Option<IdleTask> {
         if self.startable_suspects() > 0 {
-            return self.suspects.pop();
+            let index = self.free_suspects().next()?;
+            return self.suspects.take(index);
         }
         if self.is_turn_of_lowest() && !self.queue.is_empty() {
             self.lowest.retain(|idle| !self.fresh.contains(&idle.index));
@@ -146,9 +147,6 @@ impl WorkerPool {
         while self.free() > 0 {
             let idle = self.next_task()?;
             if self.is_busy_with(idle.index) {
-                if idle.past.was_lost {
-                    self.suspects.on_missed();
-                }
                 continue;
             }
             if idle.past.was_lost && self.suspect_slots == 0 {
@@ -201,10 +199,6 @@ impl WorkerPool {
         claim
     }
 
-    fn is_busy_with(&self, index: u32) -> bool {
-        self.held.contains_key(&index) || self.claiming.contains(&index)
-    }
-
     fn begin_claim(&mut self, idle: &IdleTask) {
         self.claims += 1;
         self.claiming.insert(idle.index);
@@ -219,13 +213,18 @@ impl WorkerPool {
     fn part(&mut self, pending: &mut PendingStep, unix_ms: u64) -> Option<Txn> {
         let is_brief = pending.is_brief;
         match &mut pending.step {
+            // A claim may have waited for space for longer than its run may take.
             Step::Claim(idle, holder) => {
+                holder.since_ms = unix_ms;
                 if is_brief {
                     holder.past.abridge_error();
                 }
                 Some(task::claim_again(&self.lane, idle, holder))
             }
-            Step::SharedClaim(claim) => Some(claim.step_again(&self.lane)),
+            Step::SharedClaim(claim) => {
+                claim.holder.since_ms = unix_ms;
+                Some(claim.step_again(&self.lane))
+            }
             Step::Close(key) => Some(txn::always(vec![txn::delete(key.clone())])),
             Step::SetAside(idle) => {
                 if is_brief {
@@ -235,7 +234,10 @@ impl WorkerPool {
             }
             Step::Adopt(index, token, session) => {
                 let has_session = self.has_session(session);
-                let held = self.held.get_mut(index).filter(|held| held.run.token == *token && held.end.is_none())?;
+                let held = self.held.get_mut(index).filter(|held| held.run.token == *token)?;
+                if held.end.is_some() && !held.has_stalled {
+                    return None;
+                }
                 if is_brief {
                     held.run.holder.past.abridge_error();
                 }

@@ -3,15 +3,18 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::RESERVED_WRITE_BYTES_MAX;
 use base::planted::{Defect, plant};
 use base::{Prng, Revision};
 use jobs::keys::{self, Group};
 use jobs::queue::addition::{Addition, Layout};
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::{backlog, expiry, status};
+use jobs::reaper::{self, Space};
 use jobs::roster::RunId;
 use jobs::run_status::{self, RunStatus};
 use jobs::{Changes, Effect, End, JobRecord, LaneKeys, PoolSet, Query, Roster, Run, StoreResponse, txn};
+use mvcc::{Command, Txn};
 
 use crate::store::{Planted, Store};
 
@@ -43,6 +46,8 @@ enum Trouble {
     Deployments,
     /// The only worker loses its connection for 8 s, as often.
     Connections,
+    /// The store has no space for the results, for several times the timeout.
+    FullStore,
 }
 
 struct Worker {
@@ -60,6 +65,8 @@ struct Simulation {
     workers: BTreeMap<u64, Worker>,
     /// A worker without a connection, and when it returns.
     absent: Option<(u64, Worker)>,
+    /// The store refuses writes of more than about 1 KiB.
+    is_full: bool,
     next_worker: u64,
     now_ms: u64,
 }
@@ -87,6 +94,7 @@ impl Simulation {
             tasks,
             workers: BTreeMap::new(),
             absent: None,
+            is_full: false,
             next_worker: 0,
             now_ms: 1000,
         }
@@ -130,10 +138,22 @@ impl Simulation {
                 self.report(id);
             }
             while self.poll() {}
+            if self.now_ms.is_multiple_of(1000) {
+                self.reap();
+            }
             let left = backlog::Count::new(&self.record, self.now_ms).run(|read| self.store.apply(read));
             if left.ready + left.delayed + left.running == 0 {
                 return;
             }
+        }
+    }
+
+    fn reap(&mut self) {
+        let mut prng = Prng::new(self.now_ms);
+        let (_, scanned) = self.store.apply(reaper::scan(&self.record, &mut prng));
+        let steps = reaper::steps(&self.record, &reaper::Jobs::new(), scanned, Space::Ample, self.now_ms, &mut prng);
+        for step in steps.expect("readable") {
+            self.store.apply(step);
         }
     }
 
@@ -161,7 +181,10 @@ impl Simulation {
         let effects = self.pools.poll(self.now_ms);
         let is_busy = !effects.is_empty();
         for (_, effect) in effects {
-            let mut send = |request| {
+            let mut send = |request: Txn| {
+                if self.is_full && Command::Txn(request.clone()).space_bytes() > RESERVED_WRITE_BYTES_MAX {
+                    return StoreResponse::Full("no space".to_owned());
+                }
                 let (revision, result) = self.store.apply(request);
                 StoreResponse::Done(revision, result)
             };
@@ -174,6 +197,7 @@ impl Simulation {
                     pool.session_opened("1");
                 }
                 Effect::CloseSession(_) => {}
+                Effect::Stalled(index, token, _) => drop(self.roster.on_stalled((index, token))),
                 Effect::Start(run) => self.start(&run),
                 Effect::Stop(index, token, reason) => {
                     pool.finished(index, token, reason.end());
@@ -196,7 +220,7 @@ impl Simulation {
         let worker = self.workers.get_mut(&id).expect("a connected worker");
         let (takes_ms, end) = match self.tasks[number] {
             _ if worker.is_broken => (0, Some(End::Failed("the disk is full".to_owned(), false))),
-            Kind::Sound(takes_ms) => (takes_ms, Some(End::Done("".into(), Changes::default()))),
+            Kind::Sound(takes_ms) => (takes_ms, Some(End::Done(vec![0; 2000].into(), Changes::default()))),
             Kind::Contended => {
                 let read = self.store.get("stock".into()).map_or(Revision(0), |kv| kv.mod_revision);
                 let conditions = vec![txn::is_changed_at("stock".into(), read)];
@@ -246,11 +270,18 @@ fn run(trouble: Trouble, seed: u64) -> Result<(), String> {
         Trouble::BrokenWorker => sound(200, 500),
         Trouble::Deployments => sound(SLOTS, 60_000),
         Trouble::Connections => sound(SLOTS, 100_000),
+        Trouble::FullStore => sound(50, 100),
     };
     let mut simulation = Simulation::new(tasks, seed);
     simulation.start_worker(false);
     if trouble == Trouble::BrokenWorker {
         simulation.start_worker(true);
+    }
+    if trouble == Trouble::FullStore {
+        simulation.is_full = true;
+        simulation.advance(400_000);
+        simulation.is_full = false;
+        assert!(simulation.pools.at(0).busy() <= 2 * SLOTS, "the worker has taken further tasks");
     }
     for _ in 0..=TRIES {
         simulation.advance(10_000);
@@ -268,13 +299,15 @@ fn run(trouble: Trouble, seed: u64) -> Result<(), String> {
     simulation.check(match trouble {
         Trouble::Tasks => 1,
         Trouble::BrokenWorker => TRIES - 1,
-        Trouble::Deployments | Trouble::Connections => 0,
+        Trouble::Deployments | Trouble::Connections | Trouble::FullStore => 0,
     })
 }
 
 #[test]
 fn only_tasks_at_fault_fail_and_those_are_kept() {
-    for trouble in [Trouble::Tasks, Trouble::BrokenWorker, Trouble::Deployments, Trouble::Connections] {
+    for trouble in
+        [Trouble::Tasks, Trouble::BrokenWorker, Trouble::Deployments, Trouble::Connections, Trouble::FullStore]
+    {
         for seed in crate::seeds(4) {
             run(trouble, seed).unwrap_or_else(|error| panic!("{trouble:?}, seed {seed}: {error}"));
         }

@@ -15,8 +15,8 @@ use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, Re
 use member::shared::leadership::needs_leader;
 use member::shared::node_status::{NodeStatus, votes};
 use member::state::MemberState;
-use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
-use tokio_stream::Stream;
+use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult, Reject};
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use super::snapshot::{STORAGE_VERSION, Snapshots};
@@ -266,7 +266,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             true => WithoutLeader::Fail,
             false => WithoutLeader::SaveWholeLog,
         };
-        Ok(Response::new(Box::pin(self.snapshots.stream(without_leader).await?)))
+        let context = self.authorizer.context(&request);
+        let authorizer = Arc::clone(&self.authorizer);
+        let pieces = self.snapshots.stream(without_leader).await?.map(move |piece| {
+            if authorizer.remains_root(&context) { piece } else { Err(Error::from(Reject::PermissionDenied).into()) }
+        });
+        Ok(Response::new(Box::pin(pieces)))
     }
 
     /// Always fails, with etcd's messages: no older version could read the stored data.

@@ -219,6 +219,11 @@ impl Authorizer {
         self.caller(context).is_none_or(|caller| self.still_has(caller, Need::Keys(Right::Read, span.clone())))
     }
 
+    /// Like [`Self::may_keep_watching`], for a stream that needs the role `root`.
+    pub fn remains_root(&self, context: &Context) -> bool {
+        self.caller(context).is_none_or(|caller| self.still_has(caller, Need::Root))
+    }
+
     /// Checks `need` against the local state. A token that this call has already used may have expired since.
     fn still_has(&self, caller: &Caller, need: Need) -> bool {
         let access = &self.state.access;

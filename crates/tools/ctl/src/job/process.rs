@@ -67,6 +67,10 @@ impl Process {
         Ok(status.expect("waited for a status")?)
     }
 
+    pub(super) fn has_exited(&self) -> bool {
+        self.exit.borrow().is_some()
+    }
+
     /// Kills its whole session.
     pub(super) fn kill(&self) {
         kill_session(self.id);

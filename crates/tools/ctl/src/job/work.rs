@@ -1,7 +1,7 @@
 //! `job work`: runs a command for each task, concurrently with any number of other workers.
 //!
-//! Invariant: [`PoolSet`] and [`Roster`] make all decisions. This module executes the effects and reports the results, through
-//! a single event queue.
+//! Invariant: [`PoolSet`] and [`Roster`] make all decisions. This module executes the effects and reports the
+//! results, through a single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc as blocking};

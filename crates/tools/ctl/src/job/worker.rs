@@ -141,11 +141,9 @@ impl From<String> for Trouble {
 
 impl Trouble {
     fn into_end(self, fault: &WorkerFault) -> End {
-        const SHORTAGES: [Errno; 6] =
-            [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::NOSPC, Errno::TXTBSY];
         match self {
             Self::Task(reason) => return End::Failed(reason, false),
-            Self::Worker(action, error) if Errno::from_io_error(&error).is_some_and(|it| SHORTAGES.contains(&it)) => {
+            Self::Worker(action, error) if is_shortage(&error) => {
                 // A closed standard error must not end the other tasks.
                 let _ = writeln!(terminal::stderr(), "{action}: {error}; the task is left to other workers");
                 std::thread::sleep(SHORTAGE_PAUSE);
@@ -154,6 +152,12 @@ impl Trouble {
         }
         End::Released
     }
+}
+
+/// Whether the machine lacks a resource, which may pass.
+fn is_shortage(error: &io::Error) -> bool {
+    let shortages = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::NOSPC, Errno::TXTBSY];
+    Errno::from_io_error(error).is_some_and(|errno| shortages.contains(&errno))
 }
 
 /// Stops a command from another thread.
@@ -446,7 +450,7 @@ fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), Tro
     Process::spawn(command).map_err(|error| {
         let action = format!("cannot run {}", program_name(options));
         let is_of_task = matches!(error.kind(), io::ErrorKind::ArgumentListTooLong | io::ErrorKind::InvalidInput);
-        if is_of_task || options.has_program_per_task() {
+        if is_of_task || options.has_program_per_task() && !is_shortage(&error) {
             Trouble::Task(format!("{action}: {error}"))
         } else {
             Trouble::Worker(action, error)
@@ -542,7 +546,8 @@ async fn execute_line(
         return Ok(End::Failed("the task has several lines, but --lines requires exactly one".to_owned(), true));
     }
     line.push(b'\n');
-    let mut current = match coprocess.take() {
+    // The task must not be charged for a process that has exited while it was idle.
+    let mut current = match coprocess.take().filter(|idle| !idle.process.has_exited()) {
         Some(coprocess) => coprocess,
         None => {
             let (process, Pipes { input, output, .. }) = spawn(options, command_of(options.command.arguments()))?;

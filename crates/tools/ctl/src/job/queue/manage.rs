@@ -42,7 +42,8 @@ pub(super) struct CreateArgs {
     /// Refuse new tasks while about this many are ready, delayed or failed [default: 1000000]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     capacity: Option<u64>,
-    /// Number of lanes, which can be stored in different partitions; can change only while the queue has no task [default: 1]
+    /// Number of lanes, which can be stored in different partitions; can change only while the queue has no task
+    /// [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16))]
     lanes: Option<u32>,
 }

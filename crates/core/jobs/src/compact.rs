@@ -1,4 +1,4 @@
-//! The compact form of a small task, from cluster version 7 on: one key, `i/ID`, has its payload and its first state.
+//! The compact form of a queue's small task, from cluster version 7 on: `i/ID` has its payload and its first state.
 //!
 //! Invariant: `i/ID` is written only by the addition, and by the commit of a first run. Every other step writes the
 //! status `s/ID`, which from then on takes precedence, so that the task continues like one in the general form.
