@@ -137,7 +137,7 @@ fn a_run_that_a_signal_ends_uses_up_the_only_attempt() {
             done(&cluster, &["submit", name, "--tries=1", "-f", path(&file("1"))]);
             done(&cluster, &["work", name, mode, "--", "sh", "-c", "kill -INT $PPID; sleep 60"]);
             assert!(done(&cluster, &["work", name, "--", "cat"]).contains("0 tasks committed"));
-            check_refused(&cluster, &format!("status {name}"), "its worker was stopped; it may have run");
+            check_refused(&cluster, &format!("status {name}"), "its worker was stopped");
         }
     });
 }

@@ -171,11 +171,11 @@ async fn a_result_adds_tasks_or_fails_its_attempt(client: &Client) {
     assert_eq!(first.result, "done");
 
     let task = worker.take().await;
-    let too_many = (0..61).map(|id| addition("steps", &id.to_string(), "", 0)).collect();
+    let too_many = (0..20_000).map(|id| put_op(&format!("{UNWRITTEN}/{id}"), "")).collect();
     assert!(!worker.commit(&task, "", too_many).await);
     let second = steps.finished("second").await.expect("a task");
     assert_eq!((second.state.as_str(), second.failures), ("failed", 1));
-    assert!(second.error.contains("60 changes at most"), "{}", second.error);
+    assert!(second.error.contains("too many"), "{}", second.error);
     assert!(client.get(UNWRITTEN).await.expect("a read").kvs.is_empty());
 }
 

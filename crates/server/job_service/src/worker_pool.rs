@@ -5,6 +5,10 @@
 //! streams with the reason and lets its sessions expire, so that the workers can resume their runs elsewhere. If the
 //! workers have lost their fence or a permission, they could not, so the host first releases their runs.
 
+mod authority;
+mod effects;
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +18,23 @@ use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
 use jobs::keys::Group;
-use jobs::roster::{RunId, TAKEOVER_TIMEOUT_MS};
-use jobs::run_status::{RunStatus, RunStatuses};
-use jobs::worker_pool::PERMISSIONS;
-use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Roster, Run, StopReason, StoreResponse, keys};
+use jobs::roster::RunId;
+use jobs::run_status::RunStatuses;
+use jobs::{End, JobRecord, PoolSet, Roster, Run, StoreResponse, keys};
 use member::clock::unix_ms;
-use member::errors::{Denial, Error};
+use member::errors::Error;
 use member::request::Fences;
 use member::shared::key_waits::{On, Wait, Wakeup};
-use mvcc::{RangeRequest, Reject, Txn};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use self::authority::token_expired;
 use crate::additions::Additions;
 use crate::client::Client;
 use crate::member_clocks::MemberClocks;
-use crate::{hello, range, session, store_response};
+use crate::session;
 
 /// An idle pool is woken by changes. It polls at this interval in case one was missed, and to see which delayed tasks
 /// become due next.
@@ -339,72 +342,12 @@ impl WorkerPoolHost {
         self.roster.leave(id, now_ms());
     }
 
-    /// Ends the stream of a worker. It keeps its runs if it authenticates again, and otherwise they use up no attempt.
-    fn on_unauthenticated(&mut self, id: u64) {
-        self.roster.drain(id);
-        self.disconnect(id, token_expired());
-    }
-
-    /// Disconnects the workers whose tokens are invalid, and continues with that of another.
-    fn check_tokens(&mut self) {
-        let invalid = self.workers.iter().filter(|(_, worker)| worker.client.user().is_err());
-        for id in invalid.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.on_unauthenticated(id);
-        }
-        if let Some((_, newest)) = self.workers.last_key_value() {
-            self.client.send_replace(Arc::clone(&newest.client));
-        } else if self.dismissal.is_some() {
-            self.act_as_member();
-        } else {
-            self.suspended_until_ms.get_or_insert(now_ms() + TAKEOVER_TIMEOUT_MS);
-        }
-    }
-
     fn disconnect(&mut self, id: u64, status: Status) {
         if let Some(worker) = self.workers.get(&id) {
             // A worker whose queue is full already counts as disconnected.
             let _ = worker.responses.try_send(Err(status));
         }
         self.on_left(id);
-    }
-
-    fn on_finished(&mut self, id: u64, run: RunId, end: End) {
-        if self.roster.worker_of(run) == Some(id) {
-            let end = self.roster.on_report(run, end, now_ms());
-            self.pools.finished(run.0, run.1, end);
-        } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
-            if matches!(end, End::Done(..)) {
-                self.look_up_outcome(id, run);
-            } else {
-                self.notify(id, outcome(run.0, run.1, false));
-            }
-        }
-    }
-
-    /// Unless the result can never be valid, an earlier report of it may commit: a queue may have become full since.
-    fn on_invalid_result(&mut self, id: u64, run: RunId, end: End) {
-        let is_final = matches!(end, End::Failed(_, true));
-        self.withdraw(id, run, end);
-        if is_final {
-            self.notify(id, outcome(run.0, run.1, false));
-        } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
-            self.look_up_outcome(id, run);
-        }
-    }
-
-    /// Responds to a result that this host cannot commit. The worker's queue limits the number of such lookups.
-    fn look_up_outcome(&mut self, id: u64, (index, token): RunId) {
-        let Some(responses) = self.workers.get(&id).map(|worker| worker.responses.clone()) else { return };
-        let Ok(slot) = responses.clone().try_reserve_owned() else { return self.take(Event::Left(id)) };
-        let (client, jobs) = (self.client(), Arc::clone(&self.jobs));
-        self.background.push(tokio::spawn(async move {
-            let counts = tokio::select! {
-                counts = hello::counts(&client, &jobs, pb::Run { task: index, token: token.0 }) => counts,
-                () = responses.closed() => return,
-            };
-            let response = counts.map(|counts| pb::WorkResponse { is: Some(outcome(index, token, counts)) });
-            slot.send(response.map_err(|error| Status::unavailable(format!("cannot read a run: {error}; reconnect"))));
-        }));
     }
 
     /// Ends a run of this worker without sending it an outcome.
@@ -415,261 +358,12 @@ impl WorkerPoolHost {
         }
     }
 
-    /// Ends a run that its worker has not received, unless that has happened. The worker still waits for a task.
-    fn cancel_unsent(&mut self, id: u64, run: RunId, end: End) {
-        if self.unsent.remove(&run).is_some() {
-            self.roster.remove(run);
-            self.roster.add_capacity(id, 1);
-            self.pools.finished(run.0, run.1, end);
-        }
-    }
-
-    /// Handles an unreadable target. The task has not started, so this does not count as an attempt.
-    fn on_target_unreadable(&mut self, id: u64, run: &Run, error: &Error) {
-        self.cancel_unsent(id, (run.index, run.token), End::unread(&run.task));
-        if !matches!(error, Error::Rejected(Reject::PermissionDenied)) {
-            return;
-        }
-        let target = run.task.target.as_deref().unwrap_or_default();
-        self.dismiss(Status::permission_denied(format!(
-            "{error}: a worker needs read permission on its target {target}"
-        )));
-    }
-
-    fn on_forbidden(&mut self, authority: Authority, error: Error) {
-        match authority {
-            Authority::Workers if matches!(error, Error::Denied(Denial::FenceLost(_))) => self.dismiss(error.into()),
-            Authority::Workers => self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions()))),
-            Authority::User => self.act_as_member(),
-            Authority::Member => self.failure = Some(error.into()),
-        }
-    }
-
-    fn act_as_member(&mut self) {
-        // Otherwise a user without write permission could end the runs of others, by naming them in a hello.
-        for pool in 0..self.pools.count() {
-            self.pools.at(pool).forget_unadopted();
-        }
-        self.authority = Authority::Member;
-    }
-
-    /// The advice for workers whose request was denied.
-    fn permissions(&self) -> String {
-        match &*self.jobs {
-            [queue] if queue.job.is_queue() => format!(
-                "a worker needs read and write permission on the prefix {}, and read permission on {}",
-                keys::queue_prefix(&queue.name).escape_ascii(),
-                keys::job(&queue.name).escape_ascii()
-            ),
-            _ => PERMISSIONS.to_owned(),
-        }
-    }
-
-    /// Releases all runs, and then ends all streams with this error.
-    fn dismiss(&mut self, status: Status) {
-        if self.dismissal.is_none() {
-            self.dismissal = Some(status);
-            self.authority = Authority::User;
-            self.pools.dismiss();
-        }
-    }
-
-    fn on_no_session(&mut self, pool: usize, error: Error) {
-        tracing::debug!(status = %error, "cannot open a session for a worker pool");
-        self.pools.at(pool).session_lost(now_ms());
-        if is_stale_token(&error) {
-            self.check_tokens();
-        } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
-            self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions())));
-        } else if let Some(refusal) = self.client().refusal() {
-            // The idle workers of a queue would otherwise wait here for tasks that go to another cluster.
-            self.failure = Some(refusal.into());
-        } else if self.client().leader().is_none() {
-            self.failure = Some(Status::unavailable("this member has no leader: use another member"));
-        }
-    }
-
-    /// Handles a run that a joining worker holds from an earlier stream, to this member or another.
-    fn resume_run(&mut self, id: u64, (index, token): RunId, run_status: RunStatus) {
-        let continues = match run_status {
-            RunStatus::Running(lane, run) => {
-                let pool = self.pools.lane_keys().position(|other| *other == lane);
-                let is_adopted = pool.is_some_and(|pool| self.pools.at(pool).adopt(Run::clone(&run)));
-                if is_adopted {
-                    self.roster.resume(id, &run);
-                }
-                is_adopted
-            }
-            RunStatus::Committed => {
-                if let Some(worker) = self.workers.get_mut(&id) {
-                    worker.counted.insert((index, token));
-                }
-                return self.notify(id, outcome(index, token, true));
-            }
-            RunStatus::Lost => false,
-        };
-        if !continues {
-            self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
-        }
-    }
-
-    fn execute(&mut self, pool: usize, effect: Effect) {
-        let client = self.client();
-        match effect {
-            Effect::Scan(txn) => {
-                self.send_txn(client.after_wait(txn), false, move |response| Event::Scanned(pool, response));
-            }
-            Effect::Write(number, txn) => {
-                let has_result = self.pools.at(pool).writes_result(number);
-                self.send_txn(txn, has_result, move |response| Event::Written(pool, number, response));
-            }
-            Effect::OpenSession => {
-                let lane = self.pools.at(pool).lane().clone();
-                self.spawn(async move { Event::Opened(pool, session::open(&client, &lane).await) });
-            }
-            Effect::CloseSession(id) => {
-                self.sessions.remove(&pool);
-                tokio::spawn(async move { session::close(&client, &id).await });
-            }
-            Effect::Start(run) => self.start(pool, run),
-            Effect::Stop(index, token, StopReason::Moved) => self.on_moved((index, token)),
-            Effect::Stop(index, token, stop_reason) => {
-                if let Some(&id) = self.unsent.get(&(index, token)) {
-                    return self.cancel_unsent(id, (index, token), End::Released);
-                }
-                if let Some(id) = self.roster.remove((index, token)) {
-                    if stop_reason == StopReason::Late {
-                        self.roster.mark_unresponsive(id);
-                    }
-                    self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
-                }
-                self.pools.finished(index, token, stop_reason.end());
-            }
-            Effect::Reported(index, token, result) => {
-                if let Some(id) = self.roster.remove((index, token)) {
-                    let run = Some(pb::Run { task: index, token: token.0 });
-                    let counts = matches!(result, Outcome::Done(_));
-                    self.notify(id, Is::Outcome(pb::Outcome { run, counts, conflict: result == Outcome::Conflict }));
-                }
-            }
-            Effect::Stalled(index, token, reason) => {
-                let Some(id) = self.roster.on_stalled((index, token)) else { return };
-                tracing::warn!(job = self.pools.job(pool).name, reason, "the results of a worker wait for space");
-                if self.workers.get(&id).is_some_and(|worker| worker.batches) {
-                    self.notify(id, Is::Waiting(reason));
-                }
-            }
-            Effect::Outdated => self.failure = Some(Status::unavailable("the queue has other lanes now: reconnect")),
-            Effect::Warn(text) => tracing::warn!(job = self.pools.job(pool).name, text, "a job has a problem"),
-            Effect::Abort(reason) => self.failure = Some(Status::failed_precondition(reason)),
-            Effect::Ended(_) if self.dismissal.is_some() => {}
-            Effect::Ended(reason) => {
-                for (id, worker) in std::mem::take(&mut self.workers) {
-                    self.roster.leave(id, now_ms());
-                    let response = pb::WorkResponse { is: Some(Is::Ended(reason.clone())) };
-                    // A worker whose queue is full sees only the end of the stream.
-                    let _ = worker.responses.try_send(Ok(response));
-                }
-            }
-        }
-    }
-
-    /// Only the worker knows which of two streams is its current one. If it is this one, it sends a new hello.
-    fn on_moved(&mut self, run: RunId) {
-        if let Some(id) = self.roster.worker_of(run) {
-            self.disconnect(id, Status::unavailable("a run has moved to another stream: reconnect"));
-        }
-    }
-
-    /// Assigns a task to a worker whose own credentials are still valid.
-    fn start(&mut self, pool: usize, run: Box<Run>) {
-        let id = loop {
-            match self.roster.choose(&run, now_ms()) {
-                Some(id) if self.workers.get(&id).is_some_and(|it| it.client.user().is_err()) => {
-                    self.on_unauthenticated(id)
-                }
-                Some(id) if self.dismissal.is_none() => break id,
-                _ => return self.pools.finished(run.index, run.token, End::Released),
-            }
-        };
-        self.roster.assign(id, &run, now_ms());
-        let Some(target) = run.task.target.clone() else { return self.begin(id, pool, &run, None) };
-        self.unsent.insert((run.index, run.token), id);
-        let client = self.client();
-        self.spawn(async move {
-            let read = range(&client, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
-            match read {
-                Ok(mut found) => {
-                    let value = found.pop().map_or_default(|kv| (kv.value, kv.mod_revision));
-                    Event::Begin(id, pool, run, Some(value))
-                }
-                Err(status) => Event::TargetUnreadable(id, run, status),
-            }
-        });
-    }
-
-    fn begin(&self, id: u64, pool: usize, run: &Run, target: Option<(Bytes, Revision)>) {
-        let (value, revision) = target.unwrap_or_default();
-        let record = self.pools.job(pool);
-        self.notify(
-            id,
-            Is::Task(pb::Task {
-                run: Some(pb::Run { task: run.index, token: run.token.0 }),
-                id: run.name(record),
-                payload: run.task.payload.clone(),
-                target: run.task.target.clone().unwrap_or_default(),
-                value,
-                value_revision: revision.0,
-                tries: run.holder.past.tries(),
-                key: if self.terms.shares_claims { Bytes::new() } else { run.key(&record.lane_of(run.index)) },
-            }),
-        );
-    }
-
     /// Queues a message for a worker. A worker whose queue is full counts as disconnected.
     fn notify(&self, id: u64, is: Is) {
         let Some(worker) = self.workers.get(&id) else { return };
         if worker.responses.try_send(Ok(pb::WorkResponse { is: Some(is) })).is_err() {
             let _ = self.events.send(Event::Left(id));
         }
-    }
-
-    fn send_txn(&self, txn: Txn, has_result: bool, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
-        let authority = self.authority;
-        let serves_queues = self.jobs.iter().all(|record| record.job.is_queue());
-        let (client, fences) = match authority {
-            Authority::Workers => (self.client(), self.terms.fences.clone()),
-            Authority::User => (self.client(), Fences::default()),
-            Authority::Member => (Arc::new(self.client().privileged()), Fences::default()),
-        };
-        let additions = Arc::clone(&self.additions);
-        self.spawn(async move {
-            match additions.execute_expanded(&client, txn, |txn| client.fenced_txn(txn, &fences)).await {
-                Err(error @ Error::Rejected(Reject::PermissionDenied)) if has_result => {
-                    to_event(StoreResponse::Refused(error.to_string()))
-                }
-                // A job waits for the quota. In a queue, that would block the tasks that can free it.
-                Err(Error::Denied(Denial::QuotaExceeded(limit))) if has_result && serves_queues => {
-                    let reason = format!("the quota of the limit {limit} is exceeded: delete keys, or raise it");
-                    to_event(StoreResponse::Refused(reason))
-                }
-                // The pool repeats the steps, in the form that they have after its dismissal.
-                Err(error @ (Error::Denied(Denial::FenceLost(_)) | Error::Rejected(Reject::PermissionDenied))) => {
-                    Event::Forbidden(authority, error, Box::new(to_event(StoreResponse::Unknown)))
-                }
-                Err(status) if is_stale_token(&status) => {
-                    Event::TokenExpired(Box::new(to_event(StoreResponse::Unknown)))
-                }
-                result => to_event(store_response(result)),
-            }
-        });
-    }
-
-    fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
-        let events = self.events.clone();
-        tokio::spawn(async move {
-            let _ = events.send(work.await);
-        });
     }
 }
 
@@ -696,17 +390,4 @@ async fn forward_changes(wait: Wait, needs_keys: bool, pool: usize, events: mpsc
 fn turn_away(responses: &Responses) {
     // This fails only if the worker has disconnected.
     let _ = responses.try_send(Err(Status::unavailable("the worker pool has stopped: retry")));
-}
-
-fn token_expired() -> Status {
-    Status::unavailable("the token has expired: authenticate again")
-}
-
-/// Whether the request could succeed after authenticating again.
-fn is_stale_token(error: &Error) -> bool {
-    matches!(error, Error::Denied(Denial::InvalidToken) | Error::Rejected(Reject::OldAuthRevision))
-}
-
-fn outcome(index: u32, token: Revision, counts: bool) -> Is {
-    Is::Outcome(pb::Outcome { run: Some(pb::Run { task: index, token: token.0 }), counts, conflict: false })
 }

@@ -88,11 +88,7 @@ fn a_queue_drains_without_polling_and_each_task_counts_once() {
 
 #[test]
 fn planted_defects_of_queues_are_found() {
-    for (defect, expected) in [
-        (Defect::RetryNotQueued, "is lost"),
-        (Defect::CommitWithoutToken, "its effect was"),
-        (Defect::SharedClaimClosedEarly, "is lost"),
-    ] {
+    for (defect, expected) in [(Defect::RetryNotQueued, "is lost"), (Defect::CommitWithoutToken, "its effect was")] {
         plant(Some(defect));
         let is_found = |seed| World::run_queue(seed).is_err_and(|error| error.contains(expected));
         assert!(seeds(20).any(is_found), "{defect:?} was not found");

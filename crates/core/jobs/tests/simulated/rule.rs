@@ -48,6 +48,8 @@ enum Trouble {
     Connections,
     /// The store has no space for the results, for several times the timeout.
     FullStore,
+    /// The worker's member restarts, after a part of the tasks that were claimed together have ended.
+    Restarts,
 }
 
 struct Worker {
@@ -71,6 +73,14 @@ struct Simulation {
     now_ms: u64,
 }
 
+fn pools(record: &JobRecord, seed: u64) -> PoolSet {
+    let mut pools = PoolSet::new(std::slice::from_ref(record), seed, 30_000);
+    if seed.is_multiple_of(2) {
+        pools.share_claims();
+    }
+    pools
+}
+
 impl Simulation {
     fn new(tasks: Vec<Kind>, seed: u64) -> Self {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
@@ -81,10 +91,7 @@ impl Simulation {
             let addition = Addition { id: number.to_string(), payload: "".into(), delay_ms: 0 };
             store.apply(addition.step(&record, Layout::Compact, number as u64).expect("valid"));
         }
-        let mut pools = PoolSet::new(std::slice::from_ref(&record), seed, 30_000);
-        if seed.is_multiple_of(2) {
-            pools.share_claims();
-        }
+        let pools = pools(&record, seed);
         let roster = Roster::default();
         Self {
             store,
@@ -193,8 +200,9 @@ impl Simulation {
                 Effect::Scan(scan) => pool.on_scan(send(scan), self.now_ms),
                 Effect::Write(number, write) => pool.on_response(number, send(write), self.now_ms),
                 Effect::OpenSession => {
-                    send(txn::always(vec![txn::put(pool.lane().session("1"), "".into())]));
-                    pool.session_opened("1");
+                    let id = self.now_ms.to_string();
+                    send(txn::always(vec![txn::put(pool.lane().session(&id), "".into())]));
+                    pool.session_opened(&id);
                 }
                 Effect::CloseSession(_) => {}
                 Effect::Stalled(index, token, _) => drop(self.roster.on_stalled((index, token))),
@@ -214,7 +222,11 @@ impl Simulation {
     }
 
     fn start(&mut self, run: &Run) {
-        let id = self.roster.choose(run, self.now_ms).expect("a pool claims only what a worker can take");
+        let Some(id) = self.roster.choose(run, self.now_ms) else {
+            // A result may have stalled while the claim was on its way.
+            assert!(self.is_full, "a pool claims only what a worker can take");
+            return self.pools.finished(run.index, run.token, End::Released);
+        };
         self.roster.assign(id, run, self.now_ms);
         let number: usize = run.holder.past.id().and_then(|id| id.parse().ok()).expect("a number");
         let worker = self.workers.get_mut(&id).expect("a connected worker");
@@ -271,6 +283,7 @@ fn run(trouble: Trouble, seed: u64) -> Result<(), String> {
         Trouble::Deployments => sound(SLOTS, 60_000),
         Trouble::Connections => sound(SLOTS, 100_000),
         Trouble::FullStore => sound(50, 100),
+        Trouble::Restarts => [sound(1, 500), sound(SLOTS - 1, 100_000)].concat(),
     };
     let mut simulation = Simulation::new(tasks, seed);
     simulation.start_worker(false);
@@ -293,21 +306,31 @@ fn run(trouble: Trouble, seed: u64) -> Result<(), String> {
             simulation.start_worker(false);
         } else if trouble == Trouble::Connections {
             simulation.absent = simulation.disconnect(id).map(|worker| (simulation.now_ms + 8000, worker));
+        } else if trouble == Trouble::Restarts {
+            let worker = simulation.disconnect(id).expect("a connected worker");
+            simulation.pools = pools(&simulation.record, seed);
+            simulation.roster = Roster::default();
+            simulation.connect(worker);
         }
     }
     simulation.advance(END_MS);
     simulation.check(match trouble {
         Trouble::Tasks => 1,
         Trouble::BrokenWorker => TRIES - 1,
-        Trouble::Deployments | Trouble::Connections | Trouble::FullStore => 0,
+        Trouble::Deployments | Trouble::Connections | Trouble::FullStore | Trouble::Restarts => 0,
     })
 }
 
 #[test]
 fn only_tasks_at_fault_fail_and_those_are_kept() {
-    for trouble in
-        [Trouble::Tasks, Trouble::BrokenWorker, Trouble::Deployments, Trouble::Connections, Trouble::FullStore]
-    {
+    for trouble in [
+        Trouble::Tasks,
+        Trouble::BrokenWorker,
+        Trouble::Deployments,
+        Trouble::Connections,
+        Trouble::FullStore,
+        Trouble::Restarts,
+    ] {
         for seed in crate::seeds(4) {
             run(trouble, seed).unwrap_or_else(|error| panic!("{trouble:?}, seed {seed}: {error}"));
         }
@@ -321,6 +344,7 @@ fn a_defect_in_each_part_of_the_rule_is_found() {
         (Defect::LostTasksRunTogether, Trouble::Tasks, "failed attempts"),
         (Defect::FailingWorkerNotSlowed, Trouble::BrokenWorker, "is Failed"),
         (Defect::FailedTasksExpire, Trouble::Tasks, "has expired"),
+        (Defect::SharedClaimClosedEarly, Trouble::Restarts, "Sound"),
     ] {
         plant(Some(defect));
         let error = crate::seeds(4).find_map(|seed| run(trouble, seed).err());
