@@ -91,8 +91,13 @@ def test_repeated_addition_is_harmless_only_with_the_same_payload(db: Client) ->
         assert queue.task("next/é").result() == {"é": [1.5, None]}
         with pytest.raises(sinew.TaskFailed, match="another payload"):
             queue.add(db, "recurring", id="own").result()
+
+    def correct(tx: sinew.Transaction) -> None:
+        tx.put("chained/sent", "")
+        queue.add(tx, "corrected", id="first")
+
     with pytest.raises(sinew.TaskExists):
-        db.transact(lambda tx: (tx.put("chained/sent", ""), queue.add(tx, "corrected", id="first")))
+        db.transact(correct)
     assert db.get("chained/sent") is None
     assert (queue.retry_now(), queue.cancel_failed()) == (0, 1)
     assert queue.backlog() == (0, 0, 0, 0, 0)

@@ -167,8 +167,8 @@ def _unpack_setup(packed: bytes) -> tuple[Handle, QueueHandler, Codec]:
 
 def _serve(pipe: Pipe) -> None:
     """The main function of a child."""
-    # A service manager may signal all processes, but only the parent decides when to stop. It also sends SIGTERM itself,
-    # which the running task sees as `draining`.
+    # A service manager may signal all processes, but only the parent decides when to stop. It also sends SIGTERM
+    # itself, which the running task sees as `draining`.
     signals: set[int] = set()
     for caught in signal.SIGTERM, signal.SIGINT:
         catch_signal(caught, lambda number, _: signals.add(number))

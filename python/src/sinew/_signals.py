@@ -25,7 +25,7 @@ def catch_signal(number: int, handler: Callable[[int, FrameType | None], None]) 
 
 @contextmanager
 def stopping_on_sigterm(stop: threading.Event, *, terminates: bool = False) -> Iterator[None]:
-    """The application's own handler is still called. Without one, `terminates` lets the signal take effect afterwards."""
+    """Still calls the application's own handler. Without one, `terminates` lets the signal take effect afterwards."""
     is_first = True
     previous = signal.getsignal(signal.SIGTERM)
 

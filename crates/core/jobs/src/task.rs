@@ -34,7 +34,7 @@ pub struct IdleTask {
     pub changed: Revision,
     /// Its earlier runs.
     pub past: TaskHistory,
-    /// Whether it is a [compact](crate::compact) task that has had no step since its addition.
+    /// Whether it is a [compact] task that has had no step since its addition.
     pub is_as_added: bool,
 }
 

@@ -31,7 +31,7 @@ pub struct Addition {
 pub enum Layout {
     /// Only the general one, which members of 0.6 can read.
     General,
-    /// Small tasks are [compact](crate::compact).
+    /// Small tasks are [compact].
     Compact,
 }
 

@@ -1,4 +1,4 @@
-//! Claims and commits [compact](crate::compact) tasks in groups, so that a run needs no key of its own.
+//! Claims and commits [compact] tasks in groups, so that a run needs no key of its own.
 //!
 //! Invariant: a shared claim takes all its tasks or none, and its key `h/NAME` exists until each of its runs has ended
 //! or has a key of its own. The key is never changed, so it may list runs that have ended: the keys of a task decide.
