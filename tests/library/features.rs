@@ -157,7 +157,7 @@ fn each_task_commits_once_with_its_writes_and_fails_alone() {
         };
         job.work_until(async { assert_eq!(started.recv().await, Some(1)) }, 1, endless.clone()).await?;
         tokio::try_join!(job.work(1, endless), async {
-            assert_eq!(started.recv().await, Some(2));
+            assert_eq!(started.recv().await, Some(1), "the interrupted run has used up no attempt");
             job.cancel("enough").await
         })?;
         assert_eq!(started.recv().await, None, "both runs were dropped");

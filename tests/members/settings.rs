@@ -55,6 +55,18 @@ fn the_join_command_has_the_settings_and_a_node_without_them_is_named() {
     });
 }
 
+#[test]
+fn a_retention_of_0_differs_from_none() {
+    run(async {
+        let mut cluster = Cluster::start_with(1, &["--auto-compaction-retention=0"]).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        let hint = cluster.command(0, &["node", "token"]).await.err;
+        assert!(hint.ends_with("--join-token TOKEN --auto-compaction-retention=0\n"), "{hint}");
+        cluster.join(&[]).await;
+        status_with(&cluster, &["members differ in --auto-compaction-retention 0: ", "unset on n1"]).await;
+    });
+}
+
 mod slow {
     use super::*;
     use crate::support::auth::Admin;

@@ -50,7 +50,8 @@ fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
         done(&["work", "numbers", "--parallel=4", "--", "cat"]);
         assert!(done(&["verify", "numbers"]).contains("each of 20 tasks is accounted for exactly once"));
         done(&["remove", "numbers"]);
-        wait_for_count(&cluster.client(at), "sinew-jobs/", 0).await;
+        // Only the marker of its name is left.
+        wait_for_count(&cluster.client(at), "sinew-jobs/", 1).await;
     });
 }
 

@@ -122,7 +122,7 @@ pub struct Config {
     pub quota_backend_bytes: i64,
     /// Automatic compaction of history; `None` turns it off.
     pub auto_compaction: Option<AutoCompaction>,
-    /// Without that, whether history is kept even if jobs and queues fill the quota with it.
+    /// Whether all history is kept, even if jobs and queues fill the quota with it.
     pub keeps_history: bool,
     /// The interval at which the leader compares the members' data; `None` disables the check.
     pub corrupt_check_interval: Option<Duration>,

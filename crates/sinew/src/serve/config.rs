@@ -65,6 +65,8 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     let (client_tls, peer_tls) = tls_flags::settings(&flags.tls, &tls_urls, &data_dir)?;
     let is_joining = !join.is_empty() || initial_cluster_state == ClusterState::Existing;
     let partitioning = super::partitioning(&flags.partitions, &data_dir, is_joining)?;
+    let retention = flags.auto_compaction_retention.as_deref();
+    let auto_compaction = auto_compaction(&flags.auto_compaction_mode, retention.unwrap_or("0"))?;
 
     Ok(Config {
         name,
@@ -105,11 +107,8 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         max_learners: flags.max_learners,
         max_concurrent_streams: flags.max_concurrent_streams,
         quota_backend_bytes: flags.quota_backend_bytes,
-        auto_compaction: auto_compaction(
-            &flags.auto_compaction_mode,
-            flags.auto_compaction_retention.as_deref().unwrap_or("0"),
-        )?,
-        keeps_history: flags.auto_compaction_retention.is_some(),
+        auto_compaction,
+        keeps_history: retention.is_some() && auto_compaction.is_none(),
         corrupt_check_interval: corrupt_check_interval(flags),
         scrub_interval: Some(flags.scrub_interval).filter(|interval| !interval.is_zero()),
         slow_request: flags

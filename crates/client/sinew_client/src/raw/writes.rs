@@ -46,8 +46,8 @@ impl Writes {
         self.keys.insert(put.key.clone(), Some(put));
     }
 
-    /// The first addition of an ID wins, as it does between transactions.
-    /// The server refuses two payloads for one ID.
+    /// The first addition of an ID and payload wins, as it does between transactions. The server refuses two payloads
+    /// for one ID.
     pub(super) fn add_task(&mut self, put: PutRequest, payload: Bytes) {
         self.additions.entry((put.key.clone(), payload)).or_insert(put);
     }

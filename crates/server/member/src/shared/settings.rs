@@ -15,6 +15,8 @@ use crate::shared::quota::quota_bytes;
 
 /// The value of a flag whose absence differs from every value.
 const UNSET: &str = "unset";
+/// The opposite, for a setting whose name is a flag with its value.
+const SET: &str = "set";
 
 /// The settings of one member.
 pub struct Settings(Vec<Setting>);
@@ -30,11 +32,11 @@ impl Settings {
     /// The settings of this process.
     pub fn of(config: &Config) -> Self {
         let (mode, retention) = match config.auto_compaction {
-            None if config.keeps_history => ("periodic", String::from("0")),
-            None => ("periodic", String::from("none")),
+            None => ("periodic", String::from("0")),
             Some(AutoCompaction::Periodic(period)) => ("periodic", duration(period)),
             Some(AutoCompaction::Revisions(count)) => ("revision", count.to_string()),
         };
+        let keeps_history = if config.keeps_history { SET } else { UNSET };
         let quota = quota_bytes(config.quota_backend_bytes).map_or_else(|| String::from("-1"), size);
         let request_bytes = size(config.max_request_bytes as u64);
         let txn_ops = config.max_txn_ops.map_or_else(|| UNSET.to_owned(), |count| count.to_string());
@@ -53,6 +55,7 @@ impl Settings {
         Self(vec![
             Setting::new("--auto-compaction-mode", mode, "periodic"),
             Setting::new("--auto-compaction-retention", retention, 0),
+            Setting::new("--auto-compaction-retention 0", keeps_history, UNSET),
             Setting::new("--quota-backend-bytes", quota, size(limits::QUOTA_BYTES_DEFAULT)),
             Setting::new("--max-request-bytes", request_bytes, size(limits::REQUEST_BYTES_MAX as u64)),
             Setting::new("--max-txn-ops", txn_ops, UNSET),
@@ -100,7 +103,8 @@ impl Settings {
         let argument = |setting: &Setting| {
             let value = setting.value_in(report)?;
             let default = setting.default.as_deref()?;
-            (value != default).then(|| format!("{}={value}", setting.flag))
+            let flag = setting.flag;
+            (value != default).then(|| if value == SET { flag.replace(' ', "=") } else { format!("{flag}={value}") })
         };
         self.0.iter().filter_map(argument).collect()
     }
