@@ -55,11 +55,14 @@ def test_many_keys_are_read_in_one_request(tmp_path: Path) -> None:
         assert server.started_calls("Range", "Txn") == before + 1
 
 
-def test_task_replaces_a_prefix_within_its_limits(db: Client) -> None:
+def test_task_replaces_a_prefix_again_after_a_conflict(db: Client) -> None:
+    attempts: list[int] = []
+
     def handler(task: sinew.Task) -> None:
         task.tx.delete("refilled/", prefix=True)
         fill(task.tx, "refilled/", range(50))
-        if task.attempt == 1:
+        attempts.append(task.attempt)
+        if len(attempts) == 1:
             task.tx.get("refilling")
             db.put("refilled/000007-between", "")
 
@@ -67,6 +70,7 @@ def test_task_replaces_a_prefix_within_its_limits(db: Client) -> None:
     job = db.submit("refilling", ["a"], tries=2, pause=0.01)
     db.work("refilling", handler)
     assert job.results() == [b""] and len(list(db.list("refilled/"))) == 50
+    assert attempts == [1, 1]
 
 
 def test_deleted_prefix_may_contain_the_record(db: Client) -> None:
