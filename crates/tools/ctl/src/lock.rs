@@ -246,9 +246,9 @@ async fn execute(
     ];
     // SIGINT also reaches the command, which decides how to handle it.
     let _ignored = signal(SignalKind::interrupt())?;
-    let started = Guardian::start(command, &variables);
-    let mut guardian = started.map_err(|error| Failure::Request(format!("cannot start the command: {error}")))?;
     let mut expiry = lease.expiry();
+    let started = Guardian::start(command, &variables, *expiry.borrow());
+    let mut guardian = started.map_err(|error| Failure::Request(format!("cannot start the command: {error}")))?;
     expiry.mark_changed();
     let mut is_held = true;
     loop {

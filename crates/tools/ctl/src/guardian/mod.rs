@@ -13,7 +13,7 @@
 pub(crate) mod sessions;
 
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::PathBuf;
@@ -78,10 +78,12 @@ impl Order {
 
 impl Guardian {
     /// Runs a command with these further variables, and with the streams and the terminal of this process.
-    pub(crate) fn start(command: &[OsString], variables: &[(&str, &OsStr)]) -> io::Result<Self> {
+    pub(crate) fn start(command: &[OsString], variables: &[(&str, &OsStr)], deadline: Instant) -> io::Result<Self> {
         // If the guardian itself is killed, this process takes over.
         platform::system().adopt_orphans()?;
-        let (reader, writer) = io::pipe()?;
+        let (reader, mut writer) = io::pipe()?;
+        // This process may be suspended as soon as the command runs.
+        writer.write_all(Order::deadline(deadline).line().as_bytes())?;
         fcntl_setfd(&reader, FdFlags::empty())?;
         let mut guardian = Command::new(own_program()?);
         guardian.arg0(NAME).arg(reader.as_raw_fd().to_string()).args(command).envs(variables.iter().copied());
@@ -207,7 +209,8 @@ impl Descendants {
         }
         loop {
             let running = self.running();
-            if running.is_empty() {
+            // A process that exits during a scan can hide its children from it, and has yet to be reaped.
+            if running.is_empty() && self.running().is_empty() {
                 return;
             }
             if Instant::now() >= kill_at {
