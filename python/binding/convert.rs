@@ -13,9 +13,10 @@ pub(crate) struct Data(pub(crate) Bytes);
 /// A duration. A negative one has passed, and one that is too long never does.
 pub(crate) struct Seconds(pub(crate) Duration);
 
-/// The keys of a list: a prefix or a start, the end if it is a range, the limit, and whether the order is reversed.
+/// The keys of a list: a prefix or a start, the end if it is a range, the limit, whether the order is reversed, and the
+/// key after which it continues.
 #[derive(FromPyObject)]
-pub(crate) struct Selection(Data, Option<Data>, Option<i64>, bool);
+pub(crate) struct Selection(Data, Option<Data>, Option<i64>, bool, Option<Data>);
 
 /// The fields of `sinew.KeyValue`.
 pub(crate) type Entry = (Bytes, Bytes, i64, i64, i64, i64);
@@ -48,7 +49,7 @@ impl FromPyObject<'_, '_> for Seconds {
 
 impl Selection {
     pub(crate) fn into_scan(self) -> PyResult<Scan> {
-        let Self(Data(start), end, limit, is_reverse) = self;
+        let Self(Data(start), end, limit, is_reverse, after) = self;
         let mut scan = match end {
             Some(Data(end)) => Scan::range(start, end),
             None => Scan::prefix(start),
@@ -58,7 +59,13 @@ impl Selection {
                 |_| PyValueError::new_err(format!("the limit must be a number of keys, or None for all, not {limit}"));
             scan = scan.limit(usize::try_from(limit).map_err(negative)?);
         }
-        Ok(if is_reverse { scan.reverse() } else { scan })
+        if is_reverse {
+            scan = scan.reverse();
+        }
+        Ok(match after {
+            Some(Data(last)) => scan.after(last),
+            None => scan,
+        })
     }
 }
 

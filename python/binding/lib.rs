@@ -23,6 +23,7 @@ mod mailbox;
 mod queue;
 mod resource;
 mod runtime;
+mod testing;
 mod transaction;
 mod watch;
 mod worker;
@@ -47,6 +48,7 @@ mod _core {
         queue::Queue,
         resource::{Lease, Registration},
         runtime::{after_fork_in_child, after_fork_in_parent, before_fork},
+        testing::Server,
         transaction::{Attempts, Transaction},
         watch::Watch,
         worker::{Run, Worker},

@@ -1,14 +1,15 @@
 //! The calls about a queue and its tasks. `job` controls it, and `transaction` adds to it.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use sinew_client::{Bytes, ErrorKind, QueueSettings, QueuedTask, TaskStatus};
+use sinew_client::{Bytes, ErrorKind, QueueSettings, QueuedTask, Schedule, Select, TaskStatus, Times};
 
 use crate::call::Call;
 use crate::client::Client;
-use crate::convert::Seconds;
+use crate::convert::{Data, Seconds};
 use crate::failure::{Class, Failure};
 use crate::job::Wait;
 use crate::runtime::Runtime;
@@ -20,9 +21,9 @@ pub(crate) struct Queue {
 }
 
 #[pyclass(frozen, module = "sinew._core")]
-struct FailedTasks {
+struct Tasks {
     runtime: Arc<Runtime>,
-    tasks: Arc<tokio::sync::Mutex<sinew_client::FailedTasks>>,
+    tasks: Arc<tokio::sync::Mutex<sinew_client::Tasks>>,
 }
 
 /// All items of `sinew.QueueSettings`.
@@ -35,10 +36,12 @@ struct Settings {
     keep: Option<Seconds>,
     capacity: Option<u64>,
     lanes: Option<u32>,
+    limit: Option<u32>,
 }
 
-/// The fields of `sinew.TaskStatus`, before the codec is applied.
-type Status = (String, String, Bytes, Option<Bytes>, String, String, u32);
+/// The items of `sinew.TaskStatus`, before the codec is applied, and its further attributes.
+type Status = ((String, &'static str, Bytes, Option<Bytes>, String, String, u32), Details);
+type Details = (u32, bool, bool, Option<String>, Option<f64>, Option<f64>, Option<f64>, Option<String>);
 
 impl Queue {
     fn task(&self, client: &sinew_client::Client, id: String) -> QueuedTask {
@@ -62,23 +65,61 @@ impl Queue {
         let name = self.name.clone();
         self.client.read(async move |client| {
             let it = client.opened_queue(name).backlog().await?;
-            Ok((it.ready, it.delayed, it.running, it.failed, it.oldest_age.as_secs_f64()))
+            Ok(((it.ready, it.delayed, it.running, it.failed, it.oldest_age.as_secs_f64()), it.retrying, it.workers))
         })
     }
 
-    fn retry_now(&self) -> PyResult<Call> {
+    fn retry_all(&self, state: Option<String>) -> PyResult<Call> {
         let name = self.name.clone();
-        self.client.write(async move |client| Ok(client.opened_queue(name).retry_now().await?))
+        let select = select(state)?;
+        self.client.write(async move |client| Ok(client.opened_queue(name).retry_all(select).await?))
     }
 
-    fn cancel_failed(&self) -> PyResult<Call> {
+    fn cancel_all(&self, state: Option<String>) -> PyResult<Call> {
         let name = self.name.clone();
-        self.client.write(async move |client| Ok(client.opened_queue(name).cancel_failed().await?))
+        let select = select(state)?;
+        self.client.write(async move |client| Ok(client.opened_queue(name).cancel_all(select).await?))
     }
 
-    fn failed(&self) -> PyResult<FailedTasks> {
+    fn tasks(&self, state: Option<String>) -> PyResult<Tasks> {
         let (runtime, client) = self.client.bind()?;
-        Ok(FailedTasks { runtime, tasks: Arc::new(client.opened_queue(&self.name).failed().into()) })
+        Ok(Tasks { runtime, tasks: Arc::new(client.opened_queue(&self.name).tasks(select(state)?).into()) })
+    }
+
+    fn schedule(
+        &self,
+        schedule: String,
+        payload: Data,
+        cron: Option<String>,
+        zone: Option<String>,
+        every: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let name = self.name.clone();
+        let times = match (cron, zone, every) {
+            (Some(cron), zone, None) => Times::cron(cron, zone.unwrap_or_default()),
+            (None, None, Some(every)) => Times::every(every.0),
+            _ => return Err(PyValueError::new_err("pass either cron, which may have a zone, or every")),
+        };
+        self.client.write(async move |client| {
+            Ok(fields(client.opened_queue(name).schedule(schedule, times, payload.0).await?))
+        })
+    }
+
+    fn unschedule(&self, schedule: String) -> PyResult<Call> {
+        let name = self.name.clone();
+        self.client.write(async move |client| Ok(client.opened_queue(name).unschedule(schedule).await?))
+    }
+
+    fn schedules(&self) -> PyResult<Call> {
+        let name = self.name.clone();
+        self.client.read(async move |client| {
+            Ok(Vec::from_iter(client.opened_queue(name).schedules().await?.into_iter().map(fields)))
+        })
+    }
+
+    fn emptied(&self) -> PyResult<Call> {
+        let name = self.name.clone();
+        self.client.read(async move |client| Ok(client.opened_queue(name).emptied().await?))
     }
 
     fn status(&self, id: String) -> PyResult<Call> {
@@ -115,7 +156,7 @@ impl Queue {
 }
 
 #[pymethods]
-impl FailedTasks {
+impl Tasks {
     fn next(&self) -> PyResult<Call> {
         let tasks = Arc::clone(&self.tasks);
         self.runtime.read(async move { Ok(tasks.lock().await.next().await?.map(status)) })
@@ -132,13 +173,35 @@ impl Settings {
         settings = self.timeout.map_or(settings, |timeout| settings.timeout(duration(timeout)));
         settings = self.keep.map_or(settings, |keep| settings.keep(duration(keep)));
         settings = self.capacity.map_or(settings, |capacity| settings.capacity(capacity));
+        settings = self.limit.map_or(settings, |limit| settings.limit(limit));
         self.lanes.map_or(settings, |lanes| settings.lanes(lanes))
     }
 }
 
+fn select(state: Option<String>) -> PyResult<Select> {
+    let Some(state) = state else { return Ok(Select::All) };
+    let named = || Select::all().filter(|select| *select != Select::All);
+    named().find(|select| select.name() == state).ok_or_else(|| {
+        let names = Vec::from_iter(named().map(Select::name)).join(", ");
+        PyValueError::new_err(format!("a task has no state {state:?}: use {names}"))
+    })
+}
+
 fn status(task: TaskStatus) -> Status {
-    let state = format!("{:?}", task.state).to_lowercase();
-    (task.id, state, task.payload, task.result, task.error, task.traceback, task.failures)
+    let [added, due, started] = [task.added, task.due, task.started].map(timestamp);
+    (
+        (task.id, task.state.name(), task.payload, task.result, task.error, task.traceback, task.failures),
+        (task.conflicts, task.is_retrying, task.is_replaced, task.key, added, due, started, task.worker),
+    )
+}
+
+/// The fields of `sinew.Schedule`.
+fn fields(schedule: Schedule) -> (String, Option<f64>, u64) {
+    (schedule.name, timestamp(schedule.next), schedule.skipped)
+}
+
+fn timestamp(time: Option<SystemTime>) -> Option<f64> {
+    Some(time?.duration_since(UNIX_EPOCH).ok()?.as_secs_f64())
 }
 
 fn of_task(failure: Failure) -> Failure {

@@ -157,12 +157,26 @@ impl Transaction {
         Ok(self.write(move |tx| if is_prefix { tx.delete_prefix(key.0) } else { tx.delete(key.0) })?)
     }
 
-    fn add_task(&self, queue: String, id: Option<String>, payload: Data, delay: Seconds) -> PyResult<String> {
+    fn add_task(
+        &self,
+        queue: String,
+        id: Option<String>,
+        payload: Data,
+        delay: Seconds,
+        key: String,
+        replaces: bool,
+    ) -> PyResult<String> {
         let id = id.unwrap_or_else(additions::new_id);
-        let addition = Addition::new(payload.0).id(&id).delay(delay.0);
+        let addition = Addition::new(payload.0).id(&id).delay(delay.0).key(key);
+        let addition = if replaces { addition.replace() } else { addition };
         let queue = self.runtime.client.opened_queue(queue);
         self.write(move |tx| drop(queue.add_in(tx, addition)))?;
         Ok(id)
+    }
+
+    fn cancel_task(&self, queue: String, id: String) -> PyResult<()> {
+        let queue = self.runtime.client.opened_queue(queue);
+        Ok(self.write(move |tx| queue.cancel_in(tx, id))?)
     }
 
     fn changes(&self) -> PyResult<Call> {

@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::call::Call;
 use crate::client::Client;
-use crate::convert::Data;
+use crate::convert::{Data, Seconds};
 use crate::failure::Failure;
 use crate::lock;
 use crate::runtime::Runtime;
@@ -156,6 +156,10 @@ impl Run {
 
     fn fail(&self, error: String, is_final: bool) {
         self.report(Report::Ready(if is_final { Ending::FailedPermanently(error) } else { Ending::Failed(error) }));
+    }
+
+    fn defer(&self, delay: Seconds) {
+        self.report(Report::Ready(Ending::Deferred(delay.0)));
     }
 
     fn release(&self) {

@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 57] = [
+const LAXER: [(&str, &str); 61] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -173,7 +173,11 @@ const LAXER: [(&str, &str); 57] = [
     ("sinew.v1.Queues/CancelTask", "uuuuuu"),
     ("sinew.v1.Queues/RetryTask", "uuuuuu"),
     ("sinew.v1.Queues/ChangeTasks", "uuuuuu"),
+    ("sinew.v1.Queues/ListTasks", "uuuuuu"),
     ("sinew.v1.Queues/ListFailed", "uuuuuu"),
+    ("sinew.v1.Queues/SetSchedule", "uuuuuu"),
+    ("sinew.v1.Queues/RemoveSchedule", "uuuuuu"),
+    ("sinew.v1.Queues/ListSchedules", "uuuuuu"),
 ];
 
 /// The letters that must come, that of the certificate included.
@@ -325,7 +329,15 @@ fn of_queues() -> Vec<Row> {
             sinew::ChangeTasksRequest { queue: queue(), action: 1, ..Default::default() },
             ROOT,
         ),
+        row("sinew.v1.Queues/ListTasks", sinew::ListTasksRequest { queue: queue(), ..Default::default() }, ROOT),
         row("sinew.v1.Queues/ListFailed", sinew::ListFailedRequest { queue: queue(), ..Default::default() }, ROOT),
+        row("sinew.v1.Queues/SetSchedule", sinew::SetScheduleRequest { queue: queue(), ..Default::default() }, ROOT),
+        row(
+            "sinew.v1.Queues/RemoveSchedule",
+            sinew::RemoveScheduleRequest { queue: queue(), ..Default::default() },
+            ROOT,
+        ),
+        row("sinew.v1.Queues/ListSchedules", sinew::ListSchedulesRequest { queue: queue() }, ROOT),
     ]
 }
 

@@ -194,6 +194,11 @@ def thresholds() -> list[Case]:
         "SinewBackupFailing": {name("sinew_backup_failing", archive="/backups"): always(1)},
         "SinewStandbyBehind": {name("sinew_standby_lag_seconds"): always(61)},
         "SinewStandbyFailing": {name("sinew_standby_failing"): always(1)},
+        "SinewQueueTasksFailing": {name("sinew_queue_retrying_tasks", queue="mail"): always(50)},
+        "SinewQueueWithoutWorkers": {
+            name("sinew_queue_workers", queue="mail"): always(0),
+            name("sinew_queue_oldest_age_seconds", queue="mail"): rises(60),
+        },
         "SinewFenced": {name("sinew_fenced"): always(1)},
     }
     # The longest `for` of a rule is two hours.

@@ -38,7 +38,7 @@ const READS: [(&str, &[&str]); 17] = [
     ("Limits", &["List"]),
     ("Nodes", &["List", "Availability", "Advise"]),
     ("Partitions", &["List", "Locate", "Transactions"]),
-    ("Queues", &["Open", "Backlog", "GetTask", "ListFailed"]),
+    ("Queues", &["Open", "Backlog", "GetTask", "ListTasks", "ListFailed", "ListSchedules"]),
     ("Replication", &["Status", "Readers"]),
 ];
 

@@ -7,6 +7,7 @@ mod examples;
 mod failover;
 mod features;
 mod history;
+mod queue_control;
 mod queues;
 mod release_0_6;
 mod security;

@@ -106,8 +106,8 @@ fn failed_tasks_stay_until_they_are_retried_or_cancelled() {
             worker.fail(&task, "error", is_final).await;
         }
         mail.add("more", "", 0).await.expect_err("failed tasks count towards the capacity");
-        assert_eq!(queue(&cluster, "retry mail --now").succeeds(), "mail: 1 now ready\n");
-        assert_eq!(queue(&cluster, "cancel mail --failed").succeeds(), "mail: 2 now cancelled\n");
+        assert_eq!(queue(&cluster, "retry mail --state retrying").succeeds(), "mail: 1 now ready\n");
+        assert_eq!(queue(&cluster, "cancel mail --state failed").succeeds(), "mail: 2 now cancelled\n");
         mail.reaches([1, 1, 0, 0]).await;
     });
 }

@@ -76,7 +76,12 @@ fn tasks_are_added_and_changed(cluster: &Cluster) {
     check(cluster, &format!("status mail {}", id.trim()), json!({"state": "ready", "payload": "two\nlines"}));
     check(cluster, "add mail first --id later --delay 1h", json!({"added": true}));
     check(cluster, "add mail first --id later", json!({"added": false}));
-    assert_eq!(queue(cluster, "status mail later").succeeds(), "later: delayed, 0 failed attempts\nPayload  first\n");
+    let status = queue(cluster, "status mail later").succeeds();
+    let lines = ["later: delayed, 0 failed attempts", "Payload  first", "Added    20", "Due      20"];
+    assert!(
+        status.lines().count() == 4 && status.lines().zip(lines).all(|(it, start)| it.starts_with(start)),
+        "{status}"
+    );
     check(cluster, "list", json!({"queue": "mail", "state": "open", "ready": 1, "delayed": 1}));
     check(cluster, "cancel mail later", json!({"state": "cancelled"}));
     queue(cluster, "result mail later").fails(1, "was cancelled");

@@ -64,7 +64,7 @@ async fn check_retry_and_removal(client: &Client) {
         if let work_response::Is::Task(task) = worker.receive().await {
             // As JSON, these errors do not fit into one request.
             let error = "\x1b".repeat(4096);
-            worker.send(work_request::Is::Failed(pb::Failed { run: task.run, error, r#final: true }));
+            worker.send(work_request::Is::Failed(pb::Failed { run: task.run, error, r#final: true, later_ms: None }));
         }
     }
     put(client, "sinew-jobs/failing:0/failing/f/malformed", "").await;

@@ -3,6 +3,7 @@
 mod attempts;
 mod commands;
 mod housekeeping;
+mod owner;
 mod service;
 mod space;
 mod survival;

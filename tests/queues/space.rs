@@ -63,7 +63,7 @@ fn workers_drain_a_full_store() {
         worker.prints("results wait for space").await;
         queue(&cluster, "retry mail 1").succeeds();
         mail.reaches([0, 0, 1, 20]).await;
-        assert_eq!(queue(&cluster, "cancel mail --failed").succeeds(), "mail: 20 now cancelled\n");
+        assert_eq!(queue(&cluster, "cancel mail --state failed").succeeds(), "mail: 20 now cancelled\n");
 
         let revision = put(&client, "filler", "").await;
         crate::support::client::compact(&client, revision).await;

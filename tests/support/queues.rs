@@ -32,7 +32,9 @@ pub(crate) fn queues(client: &Client) -> QueuesClient<Channel> {
 /// The operation that adds a task.
 pub(crate) fn addition(queue: &str, id: &str, payload: &str, delay_ms: u64) -> RequestOp {
     let payload = payload.to_owned().into();
-    let value = pb::TaskAddition { queue: queue.to_owned(), id: id.to_owned(), payload, delay_ms }.encode_to_vec();
+    let value =
+        pb::TaskAddition { queue: queue.to_owned(), id: id.to_owned(), payload, delay_ms, ..Default::default() }
+            .encode_to_vec();
     let put = PutRequest { ignore_value: true, ..put_request(&format!("sinew-jobs/{queue}:0/add/{id}"), value) };
     RequestOp { request: Some(Op::RequestPut(put)) }
 }
@@ -165,7 +167,7 @@ impl Worker {
 
     /// Reports a failed attempt, and waits for its outcome.
     pub(crate) async fn fail(&mut self, task: &pb::Task, error: &str, is_final: bool) {
-        let failed = pb::Failed { run: task.run, error: error.to_owned(), r#final: is_final };
+        let failed = pb::Failed { run: task.run, error: error.to_owned(), r#final: is_final, later_ms: None };
         self.report(work_request::Is::Failed(failed)).await;
     }
 

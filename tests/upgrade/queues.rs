@@ -6,7 +6,7 @@ mod slow {
 
     use api::sinew::v1 as pb;
     use base::ClusterVersion;
-    use sinew_client::{QueueSettings, Task};
+    use sinew_client::{Addition, QueueSettings, Task};
 
     use crate::support::cli::Cli;
     use crate::support::client::prefix_request;
@@ -36,6 +36,10 @@ mod slow {
             };
             let db = connect(&endpoints).await;
             let queue = db.queue("mail", QueueSettings::default()).await.expect("the queue");
+            // A member of 0.6 would ignore these, so none may seem to succeed.
+            assert!(db.queue("mail", QueueSettings::default().limit(1)).await.is_err());
+            assert!(queue.add(Addition::new("").key("a")).await.is_err());
+            assert!(queue.add(Addition::new("").id("a").replace()).await.is_err());
             let (is_upgraded, added) = (Cell::new(false), Cell::new(0));
 
             let produce = async {

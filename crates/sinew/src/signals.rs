@@ -70,6 +70,12 @@ impl Signals {
 }
 
 impl Monitor {
+    /// Requests a graceful shutdown, as a signal does.
+    pub(crate) fn stop(&self) {
+        // The receiver is dropped only when the program is exiting.
+        let _ = self.sender.send(StopReason::Signal);
+    }
+
     /// Monitors the member `name`. `ended` must block until that member stops.
     ///
     /// # Errors

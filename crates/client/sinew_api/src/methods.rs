@@ -271,7 +271,11 @@ methods! {
     QueuesCancelTask => { access: Request, effect: Write },
     QueuesRetryTask => { access: Request, effect: Write },
     QueuesChangeTasks => { access: Request, effect: Write },
+    QueuesListTasks => { access: Request, effect: Read },
     QueuesListFailed => { access: Request, effect: Read },
+    QueuesSetSchedule => { access: Request, effect: Write },
+    QueuesRemoveSchedule => { access: Request, effect: Write },
+    QueuesListSchedules => { access: Request, effect: Read },
     HealthCheck => { access: Open, effect: Read },
     HealthWatch => { access: Open, effect: Read },
 }

@@ -2,18 +2,20 @@
 //!
 //! Invariant: a task is only ever added by a transaction, whose fences and commit record therefore cover it.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use api::sinew::v1 as pb;
 use api::sinew::v1::change_tasks_request::Action;
+use api::sinew::v1::task_addition;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::job::Job;
-use crate::queue_options::{Addition, QueueSettings};
-use crate::queued_task::{FailedTasks, QueuedTask, read, write};
-use crate::raw::Kind;
+use crate::queue_options::{Addition, QueueSettings, Times};
+use crate::queued_task::{FailedTasks, QueuedTask, Select, TaskState, Tasks, read, time, write};
+use crate::raw::requests::owned;
 use crate::raw::work_stream::Tally;
+use crate::raw::{Kind, queues};
 use crate::transaction::Transaction;
 use crate::worker::{Finished, Task};
 
@@ -28,16 +30,32 @@ pub struct Queue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backlog {
-    /// Due, and waiting for a worker.
+    /// Due, and waiting for a worker or for their keys.
     pub ready: u64,
     /// Not due yet, because of a delay or a backoff.
     pub delayed: u64,
+    /// Those of the delayed ones that have used up an attempt.
+    pub retrying: u64,
     /// Held by a worker.
     pub running: u64,
     /// Failed permanently. They stay until they are retried or cancelled.
     pub failed: u64,
     /// For how long the oldest ready task has been due, or zero.
     pub oldest_age: Duration,
+    /// The connected workers; `None` before cluster version 7.
+    pub workers: Option<u64>,
+}
+
+/// A schedule of a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Schedule {
+    /// Its tasks have the ID `NAME-TIME`.
+    pub name: String,
+    /// When it adds the next one.
+    pub next: Option<SystemTime>,
+    /// The times that got no task, because the cluster was unavailable or the queue was full.
+    pub skipped: u64,
 }
 
 impl Client {
@@ -45,8 +63,10 @@ impl Client {
     /// in any order. It needs Sinew 0.6.
     pub async fn queue(&self, name: impl Into<String>, settings: QueueSettings) -> Result<Queue, Error> {
         let queue = self.opened_queue(name);
-        let request = pb::OpenQueueRequest { queue: queue.job.name.clone(), settings: Some(settings.into_message()?) };
-        write(self, Kind::Read, request).await?;
+        let requested = settings.into_message()?;
+        let request = pb::OpenQueueRequest { queue: queue.job.name.clone(), settings: Some(requested) };
+        let current = write(self, Kind::Read, request).await?.settings.unwrap_or_default();
+        queues::check_applied(&requested, &current).map_err(|reason| Error::new(ErrorKind::Unsupported, reason))?;
         Ok(queue)
     }
 
@@ -64,6 +84,12 @@ impl Queue {
         let addition = addition.into_message(&self.job.name);
         tx.add_task(&addition);
         self.task(addition.id)
+    }
+
+    /// Cancels a task when `tx` commits, unless there is none or it is committed. Its ID may then be added again.
+    pub fn cancel_in(&self, tx: &mut Transaction, id: impl Into<String>) {
+        let action = task_addition::Action::Cancel.into();
+        tx.add_task(&pb::TaskAddition { queue: self.job.name.clone(), id: id.into(), action, ..Default::default() });
     }
 
     /// Adds a task in a transaction of its own, with the options and fences of the client that has opened the queue.
@@ -87,16 +113,30 @@ impl Queue {
     /// The number of tasks in each state, and the age of the oldest.
     pub async fn backlog(&self) -> Result<Backlog, Error> {
         let mut response = read(&self.job.client, pb::BacklogRequest { queue: self.job.name.clone() }).await?;
-        let Some(pb::QueueBacklog { ready, delayed, running, failed, oldest_age_ms, .. }) = response.queues.pop()
+        let Some(pb::QueueBacklog { ready, delayed, retrying, running, failed, oldest_age_ms, workers, .. }) =
+            response.queues.pop()
         else {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no queue {:?}", self.job.name)));
         };
-        Ok(Backlog { ready, delayed, running, failed, oldest_age: Duration::from_millis(oldest_age_ms) })
+        Ok(Backlog {
+            ready,
+            delayed,
+            retrying,
+            running,
+            failed,
+            oldest_age: Duration::from_millis(oldest_age_ms),
+            workers,
+        })
     }
 
-    /// The tasks that have failed permanently.
+    /// Lists tasks, such as those in one [`TaskState`]. Waiting ones are in the order of their due times.
+    pub fn tasks(&self, select: impl Into<Select>) -> Tasks {
+        Tasks::new(&self.job.client, &self.job.name, select.into())
+    }
+
+    /// Short for [`Queue::tasks`] with [`TaskState::Failed`].
     pub fn failed(&self) -> FailedTasks {
-        FailedTasks::new(&self.job.client, &self.job.name)
+        self.tasks(TaskState::Failed)
     }
 
     /// Makes all failed tasks ready again. The cluster does that in the background.
@@ -104,28 +144,54 @@ impl Queue {
         self.job.retry().await
     }
 
-    /// Makes all tasks ready that wait in a backoff, with all their attempts. Returns their number.
-    pub async fn retry_now(&self) -> Result<u64, Error> {
-        self.change_tasks(Action::RetryNow).await
+    /// Makes the delayed, retrying, failed or cancelled tasks ready, with all their attempts. Returns their number.
+    pub async fn retry_all(&self, select: impl Into<Select>) -> Result<u64, Error> {
+        self.change_all(Action::Retry, select.into()).await
     }
 
-    /// Cancels all failed tasks, so that they expire. Returns their number.
-    pub async fn cancel_failed(&self) -> Result<u64, Error> {
-        self.change_tasks(Action::CancelFailed).await
+    /// Cancels the ready, delayed, retrying or failed tasks, or all of those. Returns their number.
+    pub async fn cancel_all(&self, select: impl Into<Select>) -> Result<u64, Error> {
+        self.change_all(Action::Cancel, select.into()).await
     }
 
-    async fn change_tasks(&self, action: Action) -> Result<u64, Error> {
-        let mut request = pb::ChangeTasksRequest { queue: self.job.name.clone(), ..Default::default() };
-        request.set_action(action);
-        let mut changed = 0;
-        loop {
-            let page = write(&self.job.client, Kind::Write, request.clone()).await?;
-            changed += page.changed;
-            if page.next_page_token.is_empty() {
-                return Ok(changed);
-            }
-            request.page_token = page.next_page_token;
-        }
+    async fn change_all(&self, action: Action, select: Select) -> Result<u64, Error> {
+        let Job { client, name, .. } = &self.job;
+        client.check_not_nested()?;
+        let changed =
+            queues::change_all(client.connection(), &client.fenced_call(Kind::Write), name, action, select.name())
+                .await;
+        changed.map_err(|error| Error::of_write(error).about_queues())
+    }
+
+    /// Creates or changes a schedule, which adds a task with this payload at each of its times. Declaring the same
+    /// schedule again changes nothing.
+    pub async fn schedule(
+        &self,
+        name: impl Into<String>,
+        times: Times,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<Schedule, Error> {
+        let request = times.into_message(&self.job.name, name.into(), owned(payload));
+        write(&self.job.client, Kind::Read, request).await.map(Schedule::of)
+    }
+
+    /// Removes a schedule, and returns whether it existed. Its tasks stay.
+    pub async fn unschedule(&self, name: impl Into<String>) -> Result<bool, Error> {
+        let request = pb::RemoveScheduleRequest { queue: self.job.name.clone(), name: name.into() };
+        Ok(write(&self.job.client, Kind::Write, request).await?.removed)
+    }
+
+    /// All schedules, by name.
+    pub async fn schedules(&self) -> Result<Vec<Schedule>, Error> {
+        let listed = read(&self.job.client, pb::ListSchedulesRequest { queue: self.job.name.clone() }).await?;
+        Ok(listed.schedules.into_iter().map(Schedule::of).collect())
+    }
+
+    /// Waits until no task is ready or running. A worker that stops then has run all tasks that are due.
+    pub async fn emptied(&self) -> Result<(), Error> {
+        let Job { client, name, .. } = &self.job;
+        let emptied = queues::emptied(client.connection(), &client.plain_call(Kind::Read), name).await;
+        emptied.map_err(|error| Error::of_read(error).about_queues())
     }
 
     /// Stops assigning tasks. Running ones continue, and more can be added.
@@ -167,5 +233,11 @@ impl Queue {
         F: Future<Output = Result<Finished, BoxError>> + Send + 'static,
     {
         self.job.work_until(stop, parallel, handler).await
+    }
+}
+
+impl Schedule {
+    fn of(schedule: pb::QueueSchedule) -> Self {
+        Self { name: schedule.name, next: time(schedule.next_unix_ms), skipped: schedule.skipped }
     }
 }

@@ -1,8 +1,9 @@
-//! Follows one task of a queue, and lists the failed ones, through the `sinew.v1.Queues` service.
+//! Follows one task of a queue, and lists tasks, through the `sinew.v1.Queues` service.
 //!
 //! Invariant: a cancellation or a retry is not repeated after an unknown outcome, because it could undo a later change.
 
 use std::collections::VecDeque;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use api::methods::UnaryRequest;
 use api::sinew::v1 as pb;
@@ -41,13 +42,27 @@ pub struct TaskStatus {
     pub failures: u32,
     /// The runs that were repeated because a key that they had read was changed.
     pub conflicts: u32,
+    /// Whether it is delayed, and has used up an attempt.
+    pub is_retrying: bool,
+    /// Whether it is running, and a replacement waits for the end of that run.
+    pub is_replaced: bool,
+    /// The key that it shares with other tasks.
+    pub key: Option<String>,
+    /// When it was added. Tasks from before cluster version 7 lack this, their start and their worker.
+    pub added: Option<SystemTime>,
+    /// When it is or was due, unless it has finished.
+    pub due: Option<SystemTime>,
+    /// When its current or last run began.
+    pub started: Option<SystemTime>,
+    /// The worker of that run, as `HOST:PID`. If there are several workers, a new run shows it after two seconds.
+    pub worker: Option<String>,
 }
 
 /// The state of a task of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskState {
-    /// It is due, and waits for a worker.
+    /// It is due, and waits for a worker or for its key.
     Ready,
     /// It is not due yet, because of a delay or a backoff.
     Delayed,
@@ -61,15 +76,53 @@ pub enum TaskState {
     Cancelled,
 }
 
-/// The failed tasks of a queue, which are read in pages. One that is retried and fails meanwhile may appear again.
+/// Selects tasks of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Select {
+    /// Those in any state.
+    All,
+    /// Those in this state.
+    State(TaskState),
+    /// The delayed ones that have used up an attempt.
+    Retrying,
+}
+
+/// Tasks of a queue, which are read in pages. One that changes meanwhile may be missing, or appear again.
 #[derive(Debug)]
 #[must_use = "nothing is read until `next` is called"]
-pub struct FailedTasks {
+pub struct Tasks {
     client: Client,
-    queue: String,
+    /// For the next page; `None` after the last one.
+    request: Option<pb::ListTasksRequest>,
     page: VecDeque<pb::QueueTask>,
-    /// `None` after the last page.
-    page_token: Option<Bytes>,
+}
+
+/// What [`Queue::failed`](crate::Queue::failed) returns.
+pub type FailedTasks = Tasks;
+
+impl From<TaskState> for Select {
+    fn from(state: TaskState) -> Self {
+        Self::State(state)
+    }
+}
+
+impl Select {
+    /// Its name in requests.
+    #[doc(hidden)]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::All => "",
+            Self::State(state) => state.name(),
+            Self::Retrying => "retrying",
+        }
+    }
+
+    /// All of them.
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = Self> {
+        TaskState::ALL.into_iter().map(Self::State).chain([Self::Retrying, Self::All])
+    }
 }
 
 impl QueuedTask {
@@ -135,18 +188,22 @@ impl QueuedTask {
     }
 }
 
-impl FailedTasks {
-    pub(crate) fn new(client: &Client, queue: &str) -> Self {
-        Self { client: client.clone(), queue: queue.to_owned(), page: VecDeque::new(), page_token: Some(Bytes::new()) }
+impl Tasks {
+    pub(crate) fn new(client: &Client, queue: &str, select: Select) -> Self {
+        let request =
+            pb::ListTasksRequest { queue: queue.to_owned(), state: select.name().to_owned(), ..Default::default() };
+        Self { client: client.clone(), request: Some(request), page: VecDeque::new() }
     }
 
     /// The next task, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<TaskStatus>, Error> {
-        while self.page.is_empty() {
-            let Some(page_token) = self.page_token.clone() else { break };
-            let response = read(&self.client, pb::ListFailedRequest { queue: self.queue.clone(), page_token }).await?;
-            self.page = response.tasks.into();
-            self.page_token = Some(response.next_page_token).filter(|token| !token.is_empty());
+        while self.page.is_empty()
+            && let Some(request) = self.request.clone()
+        {
+            let pb::ListTasksResponse { tasks, next_page_token } = read(&self.client, request.clone()).await?;
+            self.page = tasks.into();
+            self.request = (!next_page_token.is_empty())
+                .then_some(pb::ListTasksRequest { page_token: next_page_token, ..request });
         }
         self.page.pop_front().map(TaskStatus::of).transpose()
     }
@@ -154,24 +211,37 @@ impl FailedTasks {
 
 impl TaskStatus {
     fn of(task: pb::QueueTask) -> Result<Self, Error> {
-        let pb::QueueTask { id, state, payload, result, error, failures, conflicts, .. } = task;
-        let state = TaskState::parse(&state)?;
-        let result = (state == TaskState::Committed).then_some(result);
-        let (error, traceback) = error.split_once('\n').unwrap_or((error.as_str(), ""));
+        let state = TaskState::parse(&task.state)?;
+        let (error, traceback) = task.error.split_once('\n').unwrap_or((task.error.as_str(), ""));
+        let text = |text: String| (!text.is_empty()).then_some(text);
         Ok(Self {
-            id,
+            id: task.id,
             state,
-            payload,
-            result,
+            payload: task.payload,
+            result: (state == TaskState::Committed).then_some(task.result),
             error: error.to_owned(),
             traceback: traceback.to_owned(),
-            failures,
-            conflicts,
+            failures: task.failures,
+            conflicts: task.conflicts,
+            is_retrying: task.retrying,
+            is_replaced: task.replaced,
+            key: text(task.key),
+            added: time(task.added_unix_ms),
+            due: time(task.due_unix_ms),
+            started: time(task.started_unix_ms),
+            worker: text(task.worker),
         })
     }
 }
 
+/// A time from a response, in which 0 stands for none.
+pub(crate) fn time(unix_ms: u64) -> Option<SystemTime> {
+    if unix_ms == 0 { None } else { UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms)) }
+}
+
 impl TaskState {
+    const ALL: [Self; 6] = [Self::Ready, Self::Delayed, Self::Running, Self::Committed, Self::Failed, Self::Cancelled];
+
     /// Whether the task has finished: it is committed, failed or cancelled.
     pub const fn is_final(self) -> bool {
         match self {
@@ -180,16 +250,22 @@ impl TaskState {
         }
     }
 
-    fn parse(name: &str) -> Result<Self, Error> {
-        match name {
-            "ready" => Ok(Self::Ready),
-            "delayed" => Ok(Self::Delayed),
-            "running" => Ok(Self::Running),
-            "committed" => Ok(Self::Committed),
-            "failed" => Ok(Self::Failed),
-            "cancelled" => Ok(Self::Cancelled),
-            _ => Err(Error::new(ErrorKind::Unsupported, format!("unknown task state {name:?}: upgrade this library"))),
+    /// Its name in the command line and the gRPC API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Delayed => "delayed",
+            Self::Running => "running",
+            Self::Committed => "committed",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
         }
+    }
+
+    fn parse(name: &str) -> Result<Self, Error> {
+        let unknown =
+            || Error::new(ErrorKind::Unsupported, format!("unknown task state {name:?}: upgrade this library"));
+        Self::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::job::Job;
 use crate::options::Consistency;
+use crate::queue_options::milliseconds;
 use crate::raw::requests::{owned, read_key};
 use crate::raw::server_error::ServerError;
 use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Stopper, Tally};
@@ -59,7 +60,7 @@ pub struct Task {
 #[derive(Debug)]
 pub struct Slot(watch::Sender<usize>);
 
-/// How a run has ended: from [`Task::done`] or [`Task::fail`].
+/// How a run has ended: from [`Task::done`], [`Task::later`] or [`Task::fail`].
 #[derive(Debug)]
 #[must_use = "the handler must return this"]
 pub struct Finished(End);
@@ -80,6 +81,8 @@ pub enum Ending {
     Failed(String),
     /// It has failed with this error, and is not retried.
     FailedPermanently(String),
+    /// Its task is due again after this time.
+    Deferred(Duration),
     /// It has not started.
     Released,
 }
@@ -88,6 +91,16 @@ pub enum Ending {
 impl From<Ending> for Finished {
     fn from(ending: Ending) -> Self {
         Self(End::Ready(ending))
+    }
+}
+
+impl Finished {
+    /// The error of a run that has failed.
+    pub(crate) fn error(&self) -> Option<&str> {
+        match &self.0 {
+            End::Ready(Ending::Failed(error) | Ending::FailedPermanently(error)) => Some(error),
+            End::Open(..) | End::Ready(_) => None,
+        }
     }
 }
 
@@ -115,6 +128,11 @@ impl Task {
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.stopper.phase() != Phase::Working
+    }
+
+    /// Makes a task of a queue due again after `delay`, without using up an attempt. [`Task::tx`] is discarded.
+    pub fn later(self, delay: Duration) -> Finished {
+        Ending::Deferred(delay).into()
     }
 
     /// Fails the task permanently. An error from the handler retries it instead.
@@ -285,7 +303,7 @@ impl Runner for Handlers {
     }
 
     fn on_waiting(&mut self, reason: &str) {
-        tracing::warn!(reason, "results wait for space in the store, and take the place of further tasks");
+        tracing::warn!(reason, "{}", work_stream::WAITING);
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Error> {
@@ -332,6 +350,7 @@ async fn execute(handler: Handler, run: pb::Run, task: Task) -> Result<Report, B
         Ending::Done(result, request) => (result, request),
         Ending::Failed(error) => return Ok(failed(run, &error, false)),
         Ending::FailedPermanently(error) => return Ok(failed(run, &error, true)),
+        Ending::Deferred(delay) => return Ok(work_stream::deferral(run, milliseconds(delay))),
         Ending::Released => return Ok(Report::Release(run)),
     };
     let report =
@@ -344,7 +363,7 @@ async fn execute(handler: Handler, run: pb::Run, task: Task) -> Result<Report, B
 }
 
 /// The error on one line, and then its sources. If they are too long, the root cause is kept.
-fn with_sources(error: &dyn std::error::Error) -> String {
+pub(crate) fn with_sources(error: &dyn std::error::Error) -> String {
     let mut message = error.to_string().replace('\n', " ");
     let chain = std::iter::successors(error.source(), |cause| cause.source());
     let sources = chain.map(|cause| format!("caused by: {cause}")).collect::<Vec<_>>().join("\n");
@@ -358,5 +377,5 @@ fn with_sources(error: &dyn std::error::Error) -> String {
 
 fn failed(run: pb::Run, error: &str, is_final: bool) -> Report {
     let error = error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned();
-    Report::Failed(pb::Failed { run: Some(run), error, r#final: is_final })
+    Report::Failed(pb::Failed { run: Some(run), error, r#final: is_final, later_ms: None })
 }

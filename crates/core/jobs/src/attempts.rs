@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::changes::Changes;
 use crate::keys::State;
+use crate::layout::Layout;
 use crate::record::{Job, TaskHistory, encode};
 
 /// The maximum backoff in a job, unless the initial one is longer.
@@ -26,7 +27,8 @@ const BRIEF_ERROR_BYTES_MAX: usize = 100;
 
 /// The error of a run whose worker is gone.
 pub const LOST: &str = "its worker was lost; it may have run";
-const INTERRUPTED: &str = "its worker was stopped, or has lost its lock or a permission; it may have run";
+/// The error of a run that its worker has interrupted.
+pub const INTERRUPTED: &str = "its worker was stopped, or has lost its lock or a permission; it may have run";
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub enum End {
     Failed(String, bool),
     /// With a result whose conditions did not hold, as this error describes.
     Conflict(String),
+    /// Without a result, because it is too early: its task is due again after this many milliseconds.
+    Deferred(u64),
     /// Without running: the task is released for another worker.
     Released,
     /// Without a result, because its worker was asked to stop, or may no longer work.
@@ -46,6 +50,23 @@ pub enum End {
 }
 
 impl End {
+    /// The values of [`Self::outcome`].
+    pub const OUTCOMES: [&str; 6] = ["committed", "failed", "conflict", "deferred", "interrupted", "lost"];
+
+    /// Its label in metrics, unless the task has not run.
+    #[must_use]
+    pub const fn outcome(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Done(..) => "committed",
+            Self::Failed(..) => "failed",
+            Self::Conflict(_) => "conflict",
+            Self::Deferred(_) => "deferred",
+            Self::Interrupted => "interrupted",
+            Self::Lost => "lost",
+            Self::Released => return None,
+        })
+    }
+
     /// The target could not be read. Another worker may succeed, unless the target cannot be a key: earlier releases
     /// accepted such tasks.
     #[must_use]
@@ -62,7 +83,14 @@ impl End {
 
 /// The state and the history of a task after a run has ended in this way.
 #[must_use]
-pub fn after(job: &Job, past: &TaskHistory, end: &End, now_ms: u64, random: u64) -> (State, TaskHistory) {
+pub fn after(
+    job: &Job,
+    layout: Layout,
+    past: &TaskHistory,
+    end: &End,
+    now_ms: u64,
+    random: u64,
+) -> (State, TaskHistory) {
     let may_repeat = job.rules.tries > 1;
     let ready = State::Ready { priority: past.priority };
     let failed = |error: &str| TaskHistory {
@@ -75,10 +103,17 @@ pub fn after(job: &Job, past: &TaskHistory, end: &End, now_ms: u64, random: u64)
     let charged = match end {
         End::Done(..) => return (State::Committed, past.clone()),
         End::Released => return (ready, past.clone()),
+        End::Deferred(delay_ms) if job.is_queue() => {
+            let past = TaskHistory { was_lost: false, conflicting_since_ms: 0, ..past.clone() };
+            return (State::Delayed { until_ms: now_ms.saturating_add(*delay_ms) }, past);
+        }
+        End::Deferred(_) => failed("only the task of a queue can be deferred"),
         End::Interrupted if may_repeat && !planted(Defect::InterruptionUsesAttempt) => return (ready, past.clone()),
         End::Interrupted => failed(INTERRUPTED),
         End::Failed(error, true) => return (State::Failed, failed(error)),
         End::Failed(error, false) => failed(error),
+        // Nothing could record for how long the task has conflicted.
+        End::Conflict(error) if layout == Layout::Version6 => failed(error),
         End::Conflict(error) => {
             let conflicts = past.conflicts.saturating_add(1);
             let since_ms = if past.conflicting_since_ms == 0 { now_ms } else { past.conflicting_since_ms };
@@ -93,7 +128,8 @@ pub fn after(job: &Job, past: &TaskHistory, end: &End, now_ms: u64, random: u64)
             }
         }
         End::Lost => {
-            TaskHistory { errors: past.errors, losses: past.losses.saturating_add(1), was_lost: true, ..failed(LOST) }
+            let was_lost = layout == Layout::Version7;
+            TaskHistory { errors: past.errors, losses: past.losses.saturating_add(1), was_lost, ..failed(LOST) }
         }
     };
     if charged.tries() >= job.rules.tries {
@@ -114,7 +150,7 @@ impl TaskHistory {
     /// The history after an operator's retry, which restores all attempts.
     #[must_use]
     pub fn retried(&self) -> Self {
-        Self { errors: 0, losses: 0, was_lost: false, conflicting_since_ms: 0, ..self.clone() }
+        Self { errors: 0, losses: 0, was_lost: false, conflicting_since_ms: 0, frees_id: false, ..self.clone() }
     }
 
     /// Truncates the error to the size that is stored.
@@ -122,9 +158,10 @@ impl TaskHistory {
         self.error = shortened(&self.error, ERROR_BYTES_MAX);
     }
 
-    /// Truncates the error so far that a full store accepts a step with this history.
+    /// Truncates the error and omits the worker, so that a full store accepts a step with this history.
     pub(crate) fn abridge_error(&mut self) {
         self.error = shortened(&self.error, BRIEF_ERROR_BYTES_MAX);
+        self.worker.clear();
     }
 }
 
@@ -162,14 +199,25 @@ mod tests {
     fn only_errors_and_losses_use_up_attempts_unless_there_is_just_one() {
         let conflict = End::Conflict("a key".to_owned());
         for (end, tries) in [(error(), 1), (End::Lost, 1), (conflict, 0), (End::Interrupted, 0)] {
-            let (state, past) = after(&job(2), &TaskHistory::default(), &end, 1, 0);
+            let (state, past) = after(&job(2), Layout::Version7, &TaskHistory::default(), &end, 1, 0);
             assert_eq!(past.tries(), tries, "{end:?}");
             assert_eq!(past.was_lost, end == End::Lost);
             assert_ne!(state, State::Failed, "{end:?}");
-            assert_eq!(after(&job(1), &TaskHistory::default(), &end, 1, 0).0, State::Failed, "{end:?}");
+            assert_eq!(
+                after(&job(1), Layout::Version7, &TaskHistory::default(), &end, 1, 0).0,
+                State::Failed,
+                "{end:?}"
+            );
         }
-        let released = after(&job(1), &TaskHistory::default(), &End::Released, 1, 0);
+        let released = after(&job(1), Layout::Version7, &TaskHistory::default(), &End::Released, 1, 0);
         assert_eq!(released, (State::Ready { priority: 0 }, TaskHistory::default()));
+    }
+
+    #[test]
+    fn version_6_stores_only_the_fields_of_release_0_6() {
+        let stored = |end| encode(&after(&job(2), Layout::Version6, &TaskHistory::default(), &end, 1, 0).1);
+        assert_eq!(stored(End::Lost), format!(r#"{{"losses":1,"error":"{LOST}"}}"#));
+        assert_eq!(stored(End::Conflict("a key".to_owned())), r#"{"errors":1,"error":"a key"}"#);
     }
 
     #[test]
@@ -178,7 +226,7 @@ mod tests {
         let mut past = TaskHistory::default();
         let mut now_ms = 1;
         loop {
-            let (state, next) = after(&job, &past, &End::Conflict(String::new()), now_ms, 0);
+            let (state, next) = after(&job, Layout::Version7, &past, &End::Conflict(String::new()), now_ms, 0);
             past = next;
             let State::Delayed { until_ms } = state else { break };
             now_ms = until_ms;
@@ -191,6 +239,7 @@ mod tests {
     fn the_backoff_doubles_up_to_minutes_in_a_job_and_hours_in_a_queue() {
         let until = |job: &Job, errors, random| match after(
             job,
+            Layout::Version7,
             &TaskHistory { errors, ..TaskHistory::default() },
             &error(),
             0,

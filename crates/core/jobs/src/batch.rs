@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mvcc::{Compare, Op, OpResult, Txn, TxnResult};
 
+use crate::queue::addition;
 use crate::txn;
 
 /// Maximum parts per request. Together with the operations of the largest part, they stay within `OPS_MAX`.
@@ -34,7 +35,7 @@ pub struct Batch {
     written: BTreeSet<Bytes>,
     compared: BTreeSet<Bytes>,
     bytes: usize,
-    /// Set by a part that touches a range, which must be sent alone.
+    /// Set by a part that must be sent alone.
     is_closed: bool,
 }
 
@@ -44,14 +45,16 @@ struct Footprint {
     written: Vec<Bytes>,
     compared: Vec<Bytes>,
     bytes: usize,
-    has_ranges: bool,
+    /// It touches a range, or has a step whose keys change if the request is repeated.
+    is_unbounded: bool,
 }
 
 impl Footprint {
     fn add(&mut self, txn: &Txn) {
+        self.is_unbounded |= addition::may_change_task(txn);
         for compare in &txn.compares {
             self.bytes += OP_BYTES + compare.key.len() + compare.range_end.len();
-            self.has_ranges |= !compare.range_end.is_empty();
+            self.is_unbounded |= !compare.range_end.is_empty();
             self.compared.push(compare.key.clone());
         }
         for op in txn.success.iter().chain(&txn.failure) {
@@ -63,7 +66,7 @@ impl Footprint {
                 }
                 Op::DeleteRange(delete) => {
                     self.bytes += delete.key.len() + delete.range_end.len();
-                    self.has_ranges |= !delete.range_end.is_empty();
+                    self.is_unbounded |= !delete.range_end.is_empty();
                     self.written.push(delete.key.clone());
                 }
                 Op::Range(range) => self.bytes += range.key.len() + range.range_end.len(),
@@ -88,14 +91,14 @@ impl Batch {
         let is_full = is_wide || self.bytes + footprint.bytes > BYTES_MAX || self.is_closed;
         let meets = footprint.written.iter().any(|key| self.written.contains(key) || self.compared.contains(key))
             || footprint.compared.iter().any(|key| self.written.contains(key));
-        if !self.is_empty() && (is_full || meets || footprint.has_ranges) {
+        if !self.is_empty() && (is_full || meets || footprint.is_unbounded) {
             return Err(part);
         }
         self.widest = widest;
         self.bytes += footprint.bytes;
         self.written.extend(footprint.written);
         self.compared.extend(footprint.compared);
-        self.is_closed = footprint.has_ranges;
+        self.is_closed = footprint.is_unbounded;
         self.parts.push(Op::Txn(part));
         Ok(())
     }

@@ -21,7 +21,7 @@ pub const WINDOW: usize = 1024;
 /// Tasks of each other kind read per scan.
 const WINDOW_OF_OTHERS: usize = 128;
 /// Slots read per scan. No lane runs more tasks than this.
-const SLOTS_MAX: usize = 10_000;
+pub(crate) const SLOTS_MAX: usize = 10_000;
 
 /// One scan of a job in one lane.
 #[derive(Debug, Clone)]
@@ -144,8 +144,7 @@ impl JobScan {
             scanned.has_stranded = self.is_stranded(scanned.next_due_ms);
         }
         if self.record.job.rules.limit.is_some() {
-            let slots = next().kvs;
-            scanned.job_slots = slots.iter().filter_map(|kv| slot(lane, kv)).collect();
+            scanned.read_job_slots(lane, &next().kvs);
         }
         let mut blocked = Vec::new();
         if self.record.job.has_keys {
@@ -189,12 +188,13 @@ impl ScanResult {
         }
         tasks
     }
-}
 
-fn slot(lane: &LaneKeys, kv: &KeyValue) -> Option<u32> {
-    match lane.read(&kv.key) {
-        Some(keys::Entry::Slot(number)) => Some(number),
-        _ => None,
+    pub(crate) fn read_job_slots(&mut self, lane: &LaneKeys, kvs: &[KeyValue]) {
+        for kv in kvs {
+            if let Some(keys::Entry::Slot(number)) = lane.read(&kv.key) {
+                self.job_slots.insert(number);
+            }
+        }
     }
 }
 
@@ -253,6 +253,10 @@ impl SlotUsage {
     pub fn take(&mut self, record: &JobRecord, idle: &IdleTask, prng: &mut Prng) -> Allocation {
         let mut slots = Slots::default();
         if let Some(limit) = self.limit {
+            // After the limit of a queue was lowered, runs may hold slots beyond it.
+            if self.job.len() >= limit as usize {
+                return Allocation::JobIsFull;
+            }
             let Some(free) = free(Some(&self.job), limit, prng) else { return Allocation::JobIsFull };
             slots.job = Some(free);
         }

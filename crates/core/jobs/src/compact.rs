@@ -9,7 +9,7 @@ use mvcc::{Compare, KeyValue, Op, Put};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::{self, Group, LaneKeys};
-use crate::record::{Damaged, damaged, split_body, with_body};
+use crate::record::{Damaged, Queued, TaskHistory, damaged, is_usual, split_body, with_body};
 use crate::txn;
 
 /// The largest payload and the largest result in this form. A commit copies the payload, which for a larger one would
@@ -25,6 +25,10 @@ pub(crate) struct Compact {
     pub(crate) state: Group,
     /// When it is due, or the token of the run that has committed it.
     pub(crate) position: u64,
+    /// See [`TaskHistory`].
+    pub(crate) added_ms: u64,
+    pub(crate) started_ms: u64,
+    pub(crate) worker: String,
     pub(crate) payload: Bytes,
     pub(crate) result: Bytes,
 }
@@ -34,21 +38,41 @@ pub(crate) struct Compact {
 struct Head {
     state: Group,
     position: u64,
-    #[serde(default, skip_serializing_if = "crate::record::is_usual")]
+    /// Omitted if it is the position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    added_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_usual")]
+    started_ms: u64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    worker: String,
+    #[serde(default, skip_serializing_if = "is_usual")]
     result_bytes: usize,
 }
 
 impl Compact {
     pub(crate) fn read(kv: &KeyValue) -> Result<Self, Damaged> {
-        let (Head { state, position, result_bytes }, mut payload) = split_body(kv)?;
+        let (Head { state, position, added_ms, started_ms, worker, result_bytes }, mut payload) = split_body(kv)?;
         let end = payload.len().checked_sub(result_bytes).ok_or_else(|| damaged(&kv.key, &"its result is cut off"))?;
         let result = payload.split_off(end);
-        Ok(Self { state, position, payload, result })
+        Ok(Self { state, position, added_ms: added_ms.unwrap_or(position), started_ms, worker, payload, result })
     }
 
-    pub(crate) fn put(&self, lane: &LaneKeys, id: &str) -> Op {
-        let head = Head { state: self.state, position: self.position, result_bytes: self.result.len() };
-        txn::put(lane.compact(id), with_body(&head, &[&self.payload[..], &self.result].concat()))
+    pub(crate) fn put(self, lane: &LaneKeys, id: &str) -> Op {
+        let Self { state, position, added_ms, started_ms, worker, payload, result } = self;
+        let added_ms = (added_ms != position).then_some(added_ms);
+        let head = Head { state, position, added_ms, started_ms, worker, result_bytes: result.len() };
+        txn::put(lane.compact(id), with_body(&head, &[&payload[..], &result].concat()))
+    }
+
+    /// Its history, unless it has a status.
+    pub(crate) fn past(&self, id: &str) -> TaskHistory {
+        TaskHistory {
+            added_ms: self.added_ms,
+            started_ms: self.started_ms,
+            worker: self.worker.clone(),
+            queued: Some(Queued { id: id.to_owned(), position: self.position }),
+            ..TaskHistory::default()
+        }
     }
 }
 
@@ -61,7 +85,7 @@ pub(crate) fn is_as_added(lane: &LaneKeys, id: &str, added: Revision) -> Vec<Com
 #[must_use]
 pub fn is_state_change(put: &Put) -> bool {
     match keys::queue_key_kind(&put.key) {
-        None | Some(b"t") => false,
+        None | Some(b"t" | b"n") => false,
         Some(b"i") => put.value.starts_with(COMMITTED),
         Some(_) => true,
     }

@@ -11,6 +11,7 @@ use mvcc::{KeyValue, Op, OpResult, Txn, TxnResult};
 
 use crate::count::Counts;
 use crate::keys::{self, Group, LaneKeys, State};
+use crate::layout::Layout;
 use crate::record::{Damaged, Job, JobRecord, JobState, Task, TaskHistory, encode};
 use crate::txn;
 
@@ -37,12 +38,14 @@ pub fn create(name: &str, job: &Job) -> Txn {
     }
 }
 
-/// Like [`create`], but sets [`Job::has_used_name`] if a job of that name has run before. Members of 0.6 would ignore
-/// that, so it needs cluster version 7.
+/// Like [`create`], but from version 7 on sets [`Job::has_used_name`] if a job of that name has run before.
 #[must_use]
-pub fn create_distinct(name: &str, job: &Job) -> Txn {
-    let used = Job { has_used_name: true, ..job.clone() };
+pub fn create_distinct(name: &str, job: &Job, layout: Layout) -> Txn {
     let step = create(name, job);
+    if layout == Layout::Version6 {
+        return step;
+    }
+    let used = Job { has_used_name: true, ..job.clone() };
     let compares = vec![txn::exists(keys::removed_job(name))];
     let either = Txn { compares, success: create(name, &used).success, failure: step.success };
     Txn { success: vec![Op::Txn(either)], ..step }
@@ -131,7 +134,7 @@ fn enter(record: &JobRecord, state: JobState, now_ms: u64) -> Job {
 #[must_use]
 pub fn open(record: &JobRecord, now_ms: u64) -> Txn {
     let job = Job { report: None, reason: None, has_begun: true, ..enter(record, JobState::Open, now_ms) };
-    change(record, &job, record.lane_keys().iter().map(|lane| txn::put(lane.open(), Bytes::new())).collect())
+    change(record, &job, record.lane_keys().iter().map(|lane| txn::put(lane.open(), job.open_value())).collect())
 }
 
 /// Changes a job so that no more tasks can be claimed.
@@ -211,13 +214,15 @@ pub fn remove(record: &JobRecord, now_ms: u64) -> Txn {
 
 /// Deletes the definition once all other keys of the job are gone.
 #[must_use]
-pub fn removed(record: &JobRecord) -> Txn {
+pub fn removed(record: &JobRecord, layout: Layout) -> Txn {
     let key = keys::job(&record.name);
     let mut compares = vec![txn::is_changed_at(key.clone(), record.changed)];
     compares.extend(record.lane_keys().iter().map(|lane| txn::is_empty(lane.all())));
     let mut success = vec![txn::delete(key)];
-    // The jobs of a schedule have unique names, and producers choose the IDs in a queue.
-    if record.job.has_begun && record.job.schedule.is_none() && !record.job.is_queue() {
+    if record.job.is_queue() {
+        success.push(txn::delete_prefix(keys::schedules_of(&record.name)));
+    } else if layout == Layout::Version7 && record.job.has_begun && record.job.schedule.is_none() {
+        // The jobs of a schedule have unique names.
         success.push(txn::put(keys::removed_job(&record.name), Bytes::new()));
     }
     Txn { compares, success, failure: Vec::new() }
@@ -290,6 +295,15 @@ impl List {
 }
 
 impl Job {
+    /// The value of [`LaneKeys::open`]. The limit of a queue can change, and a claim must fail if it has missed that.
+    #[must_use]
+    pub fn open_value(&self) -> Bytes {
+        match self.rules.limit {
+            Some(limit) if self.is_queue() => Bytes::from(limit.to_string()),
+            _ => Bytes::new(),
+        }
+    }
+
     /// Fills in the fields that are derived from the task list.
     #[must_use]
     pub fn with(self, list: &List) -> Self {

@@ -15,12 +15,15 @@
 //! sinew-jobs/LANE/~/s/ID      session of a worker              sinew-jobs/LANE/~/k/KEY/N slot N of KEY
 //! ```
 //!
-//! A queue shares `open`, `r/I` and the sessions with that layout. Its other keys name a task by its ID:
+//! A queue shares `open`, `r/I`, `k/N` and the sessions with that layout. Its other keys name a task by its ID:
 //!
 //! ```text
 //! sinew-jobs/Q:N/Q/lanes      tasks may be added
 //! sinew-jobs/Q:N/Q/t/ID       the payload                      sinew-jobs/Q:N/Q/s/ID     its status and result
-//! sinew-jobs/Q:N/Q/q/MS/ID  w/MS/ID  r/I  c/REV/ID  f/REV/ID  x/REV/ID                   its state
+//! sinew-jobs/Q:N/Q/q/MS/ID  b/MS/ID  w/MS/ID  r/I  c/REV/ID  f/REV/ID  x/REV/ID          its state
+//! sinew-jobs/Q:N/Q/l/KEY/MS/ID  the line of KEY                sinew-jobs/Q:N/Q/l/KEY/N  its slot
+//! sinew-jobs/Q:N/Q/e/MS/ID    it is delayed after a failure    sinew-jobs/Q:N/Q/n/ID     what replaces it
+//! sinew-jobs/Q:0/~/w/ID       the workers of a session         sinew-jobs/-/cron/Q:S     schedule S of the queue
 //! sinew-jobs/Q:N/Q/i/ID       a compact task                   sinew-jobs/Q:N/Q/h/NAME   a shared claim
 //! sinew-jobs/Q:N/Q/d/REV/NAME the compact tasks that one request has committed
 //! ```
@@ -28,9 +31,12 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use base::Revision;
+use base::{LeaseId, Revision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::layout::Layout;
+use crate::record::Queued;
 
 /// The prefix of all job keys.
 pub const ROOT: &str = "sinew-jobs/";
@@ -295,7 +301,8 @@ impl LaneKeys {
     /// The prefix of the tasks that wait for a slot of `key`.
     #[must_use]
     pub fn blocked_by(&self, key: &str) -> Bytes {
-        self.key(format_args!("b/{}/", escaped(key)))
+        let kind = if self.is_queue() { 'l' } else { 'b' };
+        self.key(format_args!("{kind}/{}/", escaped(key)))
     }
 
     /// One slot of the job's limit.
@@ -313,13 +320,13 @@ impl LaneKeys {
     /// One slot of a key.
     #[must_use]
     pub fn key_slot(&self, key: &str, number: u32) -> Bytes {
-        self.lane_key(format_args!("k/{}/{number:08x}", escaped(key)))
+        [&self.key_slots(), format!("{}/{number:08x}", escaped(key)).as_bytes()].concat().into()
     }
 
-    /// The prefix of the slots of all keys in the lane.
+    /// The prefix of the slots of all keys in the lane. In a queue, each is followed by the line of its key.
     #[must_use]
     pub fn key_slots(&self) -> Bytes {
-        self.lane_key("k/")
+        if self.is_queue() { self.key("l/") } else { self.lane_key("k/") }
     }
 
     /// A worker's session.
@@ -380,6 +387,12 @@ impl LaneKeys {
         self.lane.strip_prefix(self.job.as_str()).is_some_and(|rest| rest.starts_with(':'))
     }
 
+    /// Whether this is the first lane of a queue.
+    #[must_use]
+    pub fn is_first_of_queue(&self) -> bool {
+        self.lane.strip_prefix(self.job.as_str()) == Some(":0")
+    }
+
     /// The number of the queue's lanes. It exists while tasks may be added.
     #[must_use]
     pub fn lane_count(&self) -> Bytes {
@@ -425,17 +438,57 @@ impl LaneKeys {
         self.key(format_args!("d/{:016x}/{name}", token.0))
     }
 
-    /// A key that never exists.
-    pub(crate) fn absent(&self, id: &str) -> Bytes {
-        self.key_of_id("absent/", id)
+    /// The task that takes the place of the one with this ID, once that is not running.
+    #[must_use]
+    pub fn replacement(&self, id: &str) -> Bytes {
+        self.key_of_id("n/", id)
     }
 
-    /// The lane and the ID in a key from [`Self::absent`].
-    pub(crate) fn read_absent(key: &[u8]) -> Option<(Self, String)> {
+    /// Marks a task that is delayed until this time, and has used up an attempt.
+    pub(crate) fn retrying(&self, until_ms: u64, id: &str) -> Bytes {
+        self.key(format_args!("e/{until_ms:016x}/{id}"))
+    }
+
+    /// The prefix of those marks.
+    pub(crate) fn all_retrying(&self) -> Bytes {
+        self.key("e/")
+    }
+
+    /// A task in the line of its key.
+    pub(crate) fn in_line(&self, key: &str, position: u64, id: &str) -> Bytes {
+        self.key(format_args!("l/{}/{position:016x}/{id}", escaped(key)))
+    }
+
+    /// Parses a key below [`Self::key_slots`]: the shared key, and the task in its line, or `None` for its slot.
+    pub(crate) fn read_in_line(&self, stored: &[u8]) -> Option<(String, Option<Queued>)> {
+        let rest = std::str::from_utf8(stored.strip_prefix(&self.prefix[..])?).ok()?.strip_prefix("l/")?;
+        let (key, rest) = rest.split_once('/')?;
+        let key = Some(unescaped(key)).filter(|key| is_id(key))?;
+        if *stored == self.key_slot(&key, 0) {
+            return Some((key, None));
+        }
+        let (position, id) = read_position(rest)?;
+        (*stored == self.in_line(&key, position, &id)).then_some((key, Some(Queued { id, position })))
+    }
+
+    /// The workers that a session serves. With an empty ID, it is the prefix of those of all sessions.
+    #[must_use]
+    pub fn workers(&self, session: &str) -> Bytes {
+        self.lane_key(format_args!("w/{session}"))
+    }
+
+    /// A key that never exists. Its name tells which request a rejected step stands for.
+    pub(crate) fn absent(&self, action: &str, id: &str) -> Bytes {
+        self.key(format_args!("absent/{action}/{id}"))
+    }
+
+    /// The lane, the action and the ID in a key from [`Self::absent`].
+    pub(crate) fn read_absent(key: &[u8]) -> Option<(Self, &str, &str)> {
         let rest = std::str::from_utf8(key).ok()?.strip_prefix(ROOT)?;
         let (lane, rest) = rest.split_once('/')?;
         let (queue, rest) = rest.split_once('/')?;
-        Some((Self::new(queue, lane), rest.strip_prefix("absent/")?.to_owned()))
+        let (action, id) = rest.strip_prefix("absent/")?.split_once('/')?;
+        Some((Self::new(queue, lane), action, id))
     }
 
     /// A task in a state other than running. With an empty ID, it is the prefix of all tasks at this position.
@@ -447,15 +500,20 @@ impl LaneKeys {
     /// Parses a key from [`Self::queued`].
     #[must_use]
     pub fn read_queued(&self, key: &[u8]) -> Option<(Group, u64, String)> {
-        const GROUPS: [Group; 5] = [Group::Ready, Group::Delayed, Group::Committed, Group::Failed, Group::Cancelled];
         let rest = std::str::from_utf8(key.strip_prefix(&self.prefix[..])?).ok()?;
         let (kind, rest) = rest.split_once('/')?;
-        let group = GROUPS.into_iter().find(|group| kind.chars().eq([group.letter()]))?;
-        let (position, id) = rest.split_once('/')?;
-        let is_canonical = position.len() == 16 && position.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
-        let position = u64::from_str_radix(position, 16).ok()?;
-        (is_canonical && is_id(id)).then(|| (group, position, id.to_owned()))
+        let group =
+            Group::ALL.into_iter().find(|group| *group != Group::Running && kind.chars().eq([group.letter()]))?;
+        read_position(rest).map(|(position, id)| (group, position, id))
     }
+}
+
+/// Parses `POSITION/ID`, with which most keys of a queue's tasks end.
+pub(crate) fn read_position(end: &str) -> Option<(u64, String)> {
+    let (position, id) = end.split_once('/')?;
+    let is_canonical = position.len() == 16 && position.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    let position = u64::from_str_radix(position, 16).ok()?;
+    (is_canonical && is_id(id)).then(|| (position, id.to_owned()))
 }
 
 /// The prefix of all lanes of a queue.
@@ -476,10 +534,12 @@ pub(crate) fn queue_lane(queue: &str, at: usize) -> String {
     format!("{queue}:{at}")
 }
 
-/// The key of the put with which a client adds a task. It is never stored.
+/// The key of the put with which a client adds a task, or uses anything that release 0.6 would ignore. It is never
+/// stored.
 #[must_use]
-pub fn addition(queue: &str, id: &str) -> Bytes {
-    Bytes::from(format!("{ROOT}{}/add/{id}", queue_lane(queue, 0)))
+pub fn addition(queue: &str, id: &str, layout: Layout) -> Bytes {
+    let kind = if layout == Layout::Version6 { "add" } else { "change" };
+    Bytes::from(format!("{ROOT}{}/{kind}/{id}", queue_lane(queue, 0)))
 }
 
 /// The number of a task in a queue. Tasks that share one cannot run at the same time.
@@ -518,6 +578,12 @@ fn read_numbered(rest: &str) -> Option<Entry> {
         _ => return None,
     };
     Some(Entry::State(state, index))
+}
+
+/// The lease of a session, whose ID is that of the lease in hexadecimal.
+#[must_use]
+pub fn lease_of(session: &str) -> Option<LeaseId> {
+    i64::from_str_radix(session, 16).ok().map(LeaseId)
 }
 
 /// The prefix of all job and schedule definitions.
@@ -561,6 +627,12 @@ pub fn schedule(name: &str) -> Bytes {
 #[must_use]
 pub fn schedules() -> Bytes {
     schedule("")
+}
+
+/// The prefix of the schedules of a queue.
+#[must_use]
+pub fn schedules_of(queue: &str) -> Bytes {
+    schedule(&format!("{queue}:"))
 }
 
 /// The name in any key of a schedule.

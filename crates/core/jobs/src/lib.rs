@@ -6,6 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`keys`], [`record`] | names and values of the keys |
+//! | `layout` | which of them a cluster version allows |
 //! | `rules` | the defaults and bounds of a job's [`Rules`] |
 //! | [`lanes`] | how the tasks of a job are spread over partitions |
 //! | [`input`] | reads a file of tasks |
@@ -25,7 +26,7 @@
 //! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`retention`], [`agenda`] | when ended jobs are removed; what is due next |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
-//! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
+//! | [`cron`], [`times`], [`schedule`] | cron expressions; those or intervals; scheduled jobs |
 //! | [`count`], [`verify`] | a job's progress, and whether every task is accounted for |
 //!
 //! The crate is pure: it uses no clock, file, thread or OS randomness. Its hosts are the
@@ -46,6 +47,7 @@ pub mod input;
 pub mod job;
 pub mod keys;
 pub mod lanes;
+mod layout;
 pub mod pool_set;
 pub mod query;
 pub mod queue;
@@ -57,6 +59,7 @@ mod rules;
 pub mod run_status;
 pub mod schedule;
 pub mod task;
+pub mod times;
 pub mod txn;
 pub mod verify;
 pub mod worker_pool;
@@ -67,6 +70,7 @@ pub use clock::Clock;
 pub use control::Control;
 pub use count::Counts;
 pub use keys::LaneKeys;
+pub use layout::Layout;
 pub use pool_set::PoolSet;
 pub use query::Query;
 pub use record::{Damaged, Job, JobRecord, JobState, Lane, Rules, Task};

@@ -10,6 +10,7 @@ use base::{Prng, Revision};
 use crate::attempts::End;
 use crate::fair_share::{FairShare, JobLoad};
 use crate::keys::LaneKeys;
+use crate::layout::Layout;
 use crate::record::JobRecord;
 use crate::worker_pool::{Effect, WorkerPool};
 
@@ -116,6 +117,20 @@ impl PoolSet {
     pub fn share_claims(&mut self) {
         for pool in &mut self.pools {
             pool.share_claims();
+        }
+    }
+
+    /// Says what the pools may store. Until then, they assume the latest version.
+    pub fn set_layout(&mut self, layout: Layout) {
+        for pool in &mut self.pools {
+            pool.layout = layout;
+        }
+    }
+
+    /// Names the worker of a run, which a queue stores with its end.
+    pub fn set_worker(&mut self, index: u32, token: Revision, name: &str) {
+        for pool in &mut self.pools {
+            pool.set_worker(index, token, name);
         }
     }
 

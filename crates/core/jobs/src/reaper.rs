@@ -17,6 +17,7 @@ use crate::clock::AHEAD_MS_MAX;
 use crate::count::{self, Counts};
 use crate::job;
 use crate::keys::{Entry, Group, LaneKeys, State};
+use crate::layout::Layout;
 use crate::queue::{expiry, shared_claim, status};
 use crate::record::{Damaged, JobRecord, JobState, TaskHistory};
 use crate::task::{self, IdleTask, Run};
@@ -165,6 +166,7 @@ struct LaneScan {
     /// Tasks to move, or keys to delete.
     rest: Vec<KeyValue>,
     space: Space,
+    layout: Layout,
 }
 
 /// Whether the store accepts large writes.
@@ -185,7 +187,7 @@ impl LaneScan {
     }
 }
 
-fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult, space: Space) -> LaneScan {
+fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult, space: Space, layout: Layout) -> LaneScan {
     let counts = if record.job.is_queue() { Counts::default() } else { count::read_lane(&result) };
     let mut ranges = txn::ranges(result).skip(count_reads(record)).map(|range| range.kvs);
     let mut runs = Vec::new();
@@ -212,7 +214,7 @@ fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult, space: Space) -> 
     }
     let sessions = ranges.next().unwrap_or_default();
     let sessions = sessions.iter().filter_map(|kv| lane.read_session(&kv.key)).collect();
-    LaneScan { lane, counts, runs, shared, damaged, sessions, rest: ranges.flatten().collect(), space }
+    LaneScan { lane, counts, runs, shared, damaged, sessions, rest: ranges.flatten().collect(), space, layout }
 }
 
 /// Parses a run of a queue. Producers can write its key, and a step that the store refuses would block the other runs.
@@ -222,7 +224,9 @@ fn read_queue_run(lane: &LaneKeys, kv: &KeyValue) -> Result<Run, Damaged> {
     let run = Run::read(index, kv)?;
     let past = &run.holder.past;
     let names_task = past.id().is_some_and(|id| crate::keys::is_id(id) && crate::keys::number_of(id) == index);
-    let is_sound = names_task && past.key.is_none() && run.holder.session.len() <= SESSION_BYTES_MAX;
+    let is_sound = names_task
+        && past.key.as_deref().is_none_or(crate::keys::is_id)
+        && run.holder.session.len() <= SESSION_BYTES_MAX;
     if is_sound { Ok(run) } else { Err(malformed()) }
 }
 
@@ -274,11 +278,12 @@ pub fn steps(
     jobs: &Jobs,
     result: TxnResult,
     space: Space,
+    layout: Layout,
     now_ms: u64,
     prng: &mut Prng,
 ) -> Result<Vec<Txn>, Damaged> {
     let lanes = record.lane_keys().into_iter().zip(batch::results(result));
-    let lanes: Vec<LaneScan> = lanes.map(|(lane, result)| read(record, lane, result, space)).collect();
+    let lanes: Vec<LaneScan> = lanes.map(|(lane, result)| read(record, lane, result, space, layout)).collect();
     let is_queue = record.job.is_queue();
     let mut counts = Counts::default();
     for scanned in &lanes {
@@ -308,7 +313,7 @@ pub fn steps(
             let chunks = lanes.iter().flat_map(|scanned| scanned.rest.chunks(expiry::DELETED_KEYS_MAX));
             let found: Vec<_> = chunks.filter_map(|kvs| Some((&kvs.first()?.key, &kvs.last()?.key))).collect();
             match found.is_empty() {
-                true => vec![job::removed(record)],
+                true => vec![job::removed(record, layout)],
                 false => found.iter().map(|(first, last)| delete_between(record, first, last)).collect(),
             }
         }
@@ -360,7 +365,8 @@ fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prn
         if !is_lost && now_ms.saturating_sub(run.holder.since_ms) < timeout_ms {
             return None;
         }
-        let (to, past) = attempts::after(&record.job, &run.holder.past, &End::Lost, now_ms, prng.next_u64());
+        let (to, past) =
+            attempts::after(&record.job, scanned.layout, &run.holder.past, &End::Lost, now_ms, prng.next_u64());
         Some(match is_lost {
             true => task::take_back(&scanned.lane, run, &to, &past),
             false => {

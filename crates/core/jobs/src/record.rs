@@ -253,6 +253,18 @@ pub struct TaskHistory {
     /// The error of the last run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// When it was added to its queue, in milliseconds since 1970. This and the next three fields need version 7.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub added_ms: u64,
+    /// When its last run in a queue began.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub started_ms: u64,
+    /// The name of the worker of that run.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub worker: String,
+    /// A transaction has cancelled it, so its ID may be added again.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub frees_id: bool,
     /// The key that limits its concurrency.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,

@@ -171,6 +171,12 @@ impl Roster {
         self.runs.get(&run).copied()
     }
 
+    /// The runs of the connected workers, each with its worker.
+    #[must_use]
+    pub const fn runs(&self) -> &BTreeMap<RunId, u64> {
+        &self.runs
+    }
+
     /// Takes the report of a run from its worker, and returns how the run has ended.
     pub fn on_report(&mut self, run: RunId, end: End, now_ms: u64) -> End {
         let Some(worker) = self.runs.get(&run).and_then(|id| self.workers.get_mut(id)) else { return end };
@@ -192,7 +198,8 @@ impl Roster {
                 worker.pause_ms = 0;
                 worker.resume_ms = 0;
             }
-            End::Failed(_, true) | End::Conflict(_) | End::Released | End::Interrupted | End::Lost => {}
+            End::Failed(_, true) | End::Conflict(_) | End::Deferred(_) => {}
+            End::Released | End::Interrupted | End::Lost => {}
         }
         end
     }

@@ -1,4 +1,4 @@
-//! Schedules, which start jobs at planned times.
+//! Schedules, which start jobs at planned times. Those of [queues](crate::queue::periodic) add tasks instead.
 //!
 //! Invariant: a planned time is marked as handled in the same transaction that creates its job, and only if it was not
 //! marked before. So each planned time creates at most one job, however many members evaluate the schedule.
@@ -7,6 +7,7 @@
 //! ones that it has handled early.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use base::Revision;
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use crate::cron::{Cron, stamp, utc};
 use crate::job;
 use crate::keys;
 use crate::record::{Damaged, Job, JobRecord, JobState, Lane, Rules, decode, encode, split_body, with_body};
+use crate::times::Times;
 use crate::txn;
 
 /// Maximum missed times that `--missed all` catches up on.
@@ -60,12 +62,15 @@ pub enum Overlap {
 }
 
 /// A schedule as stored. The text of its tasks follows it in the value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Schedule {
     /// The cron expression.
     pub cron: String,
     /// The name of a time zone.
     pub zone: String,
+    /// In a queue, an interval may take the place of both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_ms: Option<NonZeroU64>,
     /// The policy for missed times.
     #[serde(default)]
     pub missed: Missed,
@@ -78,6 +83,30 @@ pub struct Schedule {
     /// A job has a task for each key below this, instead of the tasks in the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_keys: Option<String>,
+}
+
+impl Schedule {
+    /// Its planned times.
+    ///
+    /// # Errors
+    /// The cron expression cannot be parsed.
+    pub fn times(&self) -> Result<Times, String> {
+        match self.every_ms {
+            Some(interval_ms) => Ok(Times::Every(interval_ms)),
+            None => Cron::read(&self.cron, &self.zone).map(Times::Cron),
+        }
+    }
+}
+
+/// The planned times that a step handles.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Due {
+    /// The last of them.
+    pub(crate) time_ms: u64,
+    /// Whether the policy for missed times lets that one count.
+    pub(crate) counts: bool,
+    /// The number of those that do not.
+    skipped: u64,
 }
 
 /// The progress of a schedule.
@@ -113,9 +142,9 @@ impl Period {
 impl Last {
     /// The first planned time after `after_ms` that was not handled early.
     #[must_use]
-    pub fn next(&self, cron: &Cron, mut after_ms: u64) -> Option<u64> {
+    pub fn next(&self, times: &Times, mut after_ms: u64) -> Option<u64> {
         loop {
-            let next = cron.next(after_ms)?;
+            let next = times.next(after_ms)?;
             match self.early.iter().find(|period| period.contains(next)) {
                 Some(period) => after_ms = period.until_ms,
                 None => return Some(next),
@@ -246,7 +275,24 @@ impl Planned {
     /// # Errors
     /// The cron expression cannot be parsed.
     pub fn tick(&self, running: Option<&JobRecord>, now_ms: u64) -> Result<Option<Txn>, String> {
-        let cron = Cron::read(&self.schedule.cron, &self.schedule.zone)?;
+        self.step(running.is_some(), now_ms, &|due| Ok(self.start_job(running, due, now_ms)))
+    }
+
+    /// The next planned time, for a schedule that is evaluated now.
+    #[must_use]
+    pub fn upcoming(&self, times: &Times, now_ms: u64) -> Option<u64> {
+        // A new schedule starts from the current time.
+        self.last.next(times, if self.last.time_ms == 0 { now_ms } else { self.last.time_ms })
+    }
+
+    /// The next step. `fire` builds it if planned times are due.
+    pub(crate) fn step(
+        &self,
+        is_running: bool,
+        now_ms: u64,
+        fire: &dyn Fn(Due) -> Result<Txn, String>,
+    ) -> Result<Option<Txn>, String> {
+        let plan = self.schedule.times()?;
         if self.last.time_ms == 0 {
             return Ok(Some(self.continue_from(&Last { time_ms: now_ms, ..self.last.clone() })));
         }
@@ -254,24 +300,24 @@ impl Planned {
             return Ok(Some(self.continue_from(&last)));
         }
         let mut times = Vec::new();
-        let mut time = self.last.time_ms;
+        let (mut time, passed) = plan.skip(self.last.time_ms, now_ms, MISSED_MAX);
         // The next time follows from the last one, not from now: a clock that is set back repeats nothing.
         while let Some(next) =
-            self.last.next(&cron, time).filter(|&next| next <= now_ms && times.len() < 2 * MISSED_MAX)
+            self.last.next(&plan, time).filter(|&next| next <= now_ms && times.len() < 2 * MISSED_MAX)
         {
             times.push(next);
             time = next;
         }
         let Some((&first, &latest)) = times.first().zip(times.last()) else { return Ok(None) };
         // A long outage takes several steps, and only the last of them may create a job.
-        let is_last = self.last.next(&cron, latest).is_none_or(|next| next > now_ms);
-        let (time_ms, begins, skipped) = match self.schedule.missed {
+        let is_last = self.last.next(&plan, latest).is_none_or(|next| next > now_ms);
+        let (time_ms, counts, skipped) = match self.schedule.missed {
             Missed::All if times.len() > MISSED_MAX => {
                 let too_old = times.len() - MISSED_MAX;
                 (times[too_old - 1], false, too_old)
             }
             // The time stays due until the job before it has ended.
-            Missed::All if running.is_some() && self.schedule.overlap != Overlap::Allow => return Ok(None),
+            Missed::All if is_running && self.schedule.overlap != Overlap::Allow => return Ok(None),
             Missed::All => (first, true, 0),
             Missed::Last => (latest, is_last, times.len() - usize::from(is_last)),
             Missed::None => {
@@ -279,19 +325,19 @@ impl Planned {
                 (latest, is_new, times.len() - usize::from(is_new))
             }
         };
-        Ok(Some(self.fire(running, time_ms, begins, skipped as u64, now_ms)))
+        fire(Due { time_ms, counts, skipped: passed + skipped as u64 }).map(Some)
     }
 
     /// When the schedule is due, and whether it needs an operator. `running` is the job that it started last.
     #[must_use]
     pub fn outlook(&self, running: Option<&JobRecord>, now_ms: u64) -> Outlook {
-        let cron = match Cron::read(&self.schedule.cron, &self.schedule.zone) {
-            Ok(cron) => cron,
+        let times = match self.schedule.times() {
+            Ok(times) => times,
             Err(problem) => return Outlook { due_ms: u64::MAX, problem: Some(problem) },
         };
-        let problem = self.problem(&cron, running, now_ms);
+        let problem = self.problem(&times, running, now_ms);
         let poll_ms = now_ms.saturating_add(BLOCKED_POLL_INTERVAL_MS);
-        let due_ms = match self.last.next(&cron, self.last.time_ms).unwrap_or(u64::MAX) {
+        let due_ms = match self.last.next(&times, self.last.time_ms).unwrap_or(u64::MAX) {
             next if next <= now_ms => poll_ms,
             next if problem.is_some() => next.min(poll_ms),
             next => next,
@@ -299,10 +345,10 @@ impl Planned {
         Outlook { due_ms, problem }
     }
 
-    fn problem(&self, cron: &Cron, running: Option<&JobRecord>, now_ms: u64) -> Option<String> {
+    fn problem(&self, times: &Times, running: Option<&JobRecord>, now_ms: u64) -> Option<String> {
         if self.last.is_ahead_of(now_ms) && self.last.rewound(now_ms).is_none() {
             return Some(format!(
-                "it starts no job until {}, because a clock was ahead or is behind; correct the clocks, or remove the \
+                "it does nothing until {}, because a clock was ahead or is behind; correct the clocks, or remove the \
                  schedule and declare it again",
                 utc(self.last.time_ms)
             ));
@@ -316,7 +362,7 @@ impl Planned {
             Some(missed) if job.since_ms > now_ms.saturating_add(AHEAD_MS_MAX) => missed.until_ms,
             _ => job.since_ms,
         };
-        let reported_ms = (0..BLOCKED_TIMES_REPORTED).try_fold(since_ms, |time_ms, _| cron.next(time_ms))?;
+        let reported_ms = (0..BLOCKED_TIMES_REPORTED).try_fold(since_ms, |time_ms, _| times.next(time_ms))?;
         (reported_ms <= now_ms).then(|| {
             format!(
                 "at least {BLOCKED_TIMES_REPORTED} times in a row got no job, because {name} is still {}; start a \
@@ -333,14 +379,27 @@ impl Planned {
         Txn { compares, success: vec![txn::put(key, encode(last))], failure: Vec::new() }
     }
 
-    fn fire(&self, running: Option<&JobRecord>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
+    /// Marks planned times as handled. `is_left_out` says whether nothing is done for the last one.
+    pub(crate) fn handle(&self, Due { time_ms, counts, skipped }: Due, is_left_out: bool) -> Txn {
+        let mut last = self.last.clone();
+        if skipped > 0 {
+            last.miss(if is_left_out { time_ms } else { time_ms - 1 });
+        }
+        last.time_ms = time_ms;
+        last.skipped = last.skipped.saturating_add(skipped + u64::from(counts && is_left_out));
+        let mut step = self.continue_from(&last);
+        step.compares.push(txn::is_changed_at(keys::schedule(&self.name), self.changed));
+        step
+    }
+
+    fn start_job(&self, running: Option<&JobRecord>, due: Due, now_ms: u64) -> Txn {
         let running = running.filter(|record| Some(&record.name) == self.running.as_ref());
         let mut rules = self.schedule.rules.clone();
         // A schedule's deadline is a duration, which its jobs get in full even if they are created late.
         rules.deadline_ms = rules.deadline_ms.map(|time| now_ms + time);
         let mut more = Txn::default();
         let is_left_out = match (self.schedule.overlap, running) {
-            _ if !begins => true,
+            _ if !due.counts => true,
             (_, None) | (Overlap::Allow, _) => false,
             (Overlap::Skip, Some(_)) => true,
             (Overlap::Wait | Overlap::Replace, Some(record)) if record.job.state == JobState::Waiting => true,
@@ -354,20 +413,12 @@ impl Planned {
                 false
             }
         };
-        let mut last = self.last.clone();
-        if skipped > 0 {
-            last.miss(if is_left_out { time_ms } else { time_ms - 1 });
-        }
-        last.time_ms = time_ms;
-        last.skipped = last.skipped.saturating_add(skipped + u64::from(begins && is_left_out));
-        let name = format!("{}-{}", self.name, stamp(time_ms));
+        let name = format!("{}-{}", self.name, stamp(due.time_ms));
         let (running_key, job_key) = (keys::schedule_running(&self.name), keys::job(&name));
-        more.compares.extend([
-            txn::is_changed_at(keys::schedule(&self.name), self.changed),
-            txn::is_changed_at(keys::schedule_last(&self.name), self.last_changed),
-            txn::is_changed_at(running_key.clone(), self.running_changed),
-        ]);
-        more.success.push(txn::put(keys::schedule_last(&self.name), encode(&last)));
+        let handled = self.handle(due, is_left_out);
+        more.compares.extend(handled.compares);
+        more.compares.push(txn::is_changed_at(running_key.clone(), self.running_changed));
+        more.success.extend(handled.success);
         if !is_left_out {
             let job = self.job(&name, rules, now_ms);
             more.success.push(txn::put(running_key, Bytes::from(name)));
@@ -397,6 +448,7 @@ mod tests {
         let schedule = Schedule {
             cron: "@hourly".into(),
             zone: "UTC".into(),
+            every_ms: None,
             missed,
             overlap,
             rules: Rules::default(),

@@ -12,6 +12,7 @@ use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 use crate::changes::Changes;
 use crate::compact::{self, Compact};
 use crate::keys::{Entry, Group, LaneKeys, Repeated, State};
+use crate::queue::workers;
 use crate::record::{
     Committed, Damaged, Holder, JobRecord, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body,
     with_body,
@@ -54,31 +55,35 @@ impl IdleTask {
         Ok(Some(Self { index, state, changed: kv.mod_revision, past: decode(kv)?, is_as_added: false }))
     }
 
-    /// The key suffices to run the task, so a damaged value only becomes its last error.
+    /// Parses the state of a task in a queue.
     pub(crate) fn read_queued(lane: &LaneKeys, kv: &KeyValue) -> Option<Self> {
         let (group, position, id) = lane.read_queued(&kv.key)?;
         if kv.value.is_empty() {
             let idle = Self::queued(group, Queued { id, position }, kv.mod_revision, TaskHistory::default())?;
             return Some(Self { is_as_added: true, ..idle });
         }
-        let mut past = decode::<TaskHistory>(kv)
-            .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
-        // The error may quote the whole value, and a claim that is too large would stop every worker of the queue.
-        past.bound_error();
-        Self::queued(group, Queued { id, position }, kv.mod_revision, past)
+        Self::queued(group, Queued { id, position }, kv.mod_revision, queued_history(kv))
+    }
+
+    /// Parses a task in the line of its key.
+    pub(crate) fn read_in_line(lane: &LaneKeys, kv: &KeyValue) -> Option<Self> {
+        let (key, queued) = lane.read_in_line(&kv.key)?;
+        Self::queued(Group::Blocked, queued?, kv.mod_revision, TaskHistory { key: Some(key), ..queued_history(kv) })
     }
 
     /// A task of a queue, if that state is an idle one.
     pub(crate) fn queued(group: Group, queued: Queued, changed: Revision, past: TaskHistory) -> Option<Self> {
+        let key = past.key.filter(|key| crate::keys::is_id(key));
         let state = match group {
             Group::Ready => State::Ready { priority: 0 },
+            Group::Blocked => State::Blocked { key: key.clone()?, priority: 0 },
             Group::Delayed => State::Delayed { until_ms: queued.position },
             Group::Failed => State::Failed,
             Group::Cancelled => State::Cancelled,
-            Group::Blocked | Group::Running | Group::Committed => return None,
+            Group::Running | Group::Committed => return None,
         };
         let index = crate::keys::number_of(&queued.id);
-        let past = TaskHistory { key: None, priority: 0, queued: Some(queued), ..past };
+        let past = TaskHistory { key, priority: 0, queued: Some(queued), ..past };
         Some(Self { index, state, changed, past, is_as_added: false })
     }
 
@@ -89,6 +94,31 @@ impl IdleTask {
             Some(queued) => lane.queued(self.state.group(), queued.position, &queued.id),
             None => lane.state(&self.state, self.index),
         }
+    }
+
+    /// The second key that its state may have in a queue: its place in a line, or the mark of a retry.
+    pub(crate) fn index_key(&self, lane: &LaneKeys) -> Option<Bytes> {
+        let Queued { id, position } = self.past.queued.as_ref()?;
+        match &self.state {
+            State::Blocked { key, .. } => Some(lane.in_line(key, *position, id)),
+            State::Delayed { .. } if self.past.tries() > 0 => Some(lane.retrying(*position, id)),
+            _ => None,
+        }
+    }
+
+    /// Whether it is due in a queue, and must join the line of its key before it can be claimed.
+    pub(crate) fn must_join_line(&self) -> bool {
+        self.past.queued.is_some() && self.past.key.is_some() && self.state.group() != Group::Blocked
+    }
+
+    /// Whether its next step is a claim, although its last run may have crashed a worker.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.past.was_lost && !self.must_join_line()
+    }
+
+    /// Deletes its state.
+    pub(crate) fn leave(&self, lane: &LaneKeys) -> Vec<Op> {
+        std::iter::once(self.key(lane)).chain(self.index_key(lane)).map(txn::delete).collect()
     }
 
     /// Reads the keys that may have the task as it was submitted.
@@ -111,9 +141,21 @@ impl IdleTask {
         Ok(Task { payload, ..Task::default() })
     }
 
-    fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
-        txn::is_changed_at(self.key(lane), self.changed)
+    pub(crate) fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
+        // Pools read such a task from its line.
+        let in_line = if self.state.group() == Group::Blocked { self.index_key(lane) } else { None };
+        txn::is_changed_at(in_line.unwrap_or_else(|| self.key(lane)), self.changed)
     }
+}
+
+/// The key of a queue's task suffices to run it, so a damaged value only becomes its last error.
+fn queued_history(kv: &KeyValue) -> TaskHistory {
+    let mut past = decode::<TaskHistory>(kv)
+        .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
+    // The error may quote the whole value, and a claim that is too large would stop every worker of the queue.
+    past.bound_error();
+    past.worker.truncate(past.worker.floor_char_boundary(workers::NAME_BYTES_MAX));
+    past
 }
 
 /// What shows in the store that a run holds its task.
@@ -188,7 +230,7 @@ impl Run {
         }
     }
 
-    fn is_held(&self, lane: &LaneKeys) -> Vec<Compare> {
+    pub(crate) fn is_held(&self, lane: &LaneKeys) -> Vec<Compare> {
         match self.claim {
             Claim::Own { created } => vec![txn::is_created_at(self.key(lane), created)],
             Claim::Shared { added } => compact::is_as_added(lane, self.holder.past.id().unwrap_or_default(), added),
@@ -201,7 +243,7 @@ impl Run {
     }
 
     /// Deletes the running state and releases its slots.
-    fn leave(&self, lane: &LaneKeys) -> Vec<Op> {
+    pub(crate) fn leave(&self, lane: &LaneKeys) -> Vec<Op> {
         if matches!(self.claim, Claim::Shared { .. }) {
             return Vec::new();
         }
@@ -214,24 +256,28 @@ impl Run {
         ops
     }
 
-    /// Reads the next task that waits for this one's key.
+    /// Reads the next task of a job that waits for this one's key.
     fn next_in_line(&self, lane: &LaneKeys) -> Option<Op> {
-        let key = self.holder.past.key.as_ref().filter(|_| self.holder.slots.key.is_some())?;
+        if self.holder.slots.key.is_none() || lane.is_queue() {
+            return None;
+        }
+        let key = self.holder.past.key.as_ref()?;
         Some(Op::Range(txn::first_of(lane.blocked_by(key), 1)))
     }
 }
 
-/// The guard shared by all claims of a session: the job is open, and the session is alive.
+/// The guard shared by all claims of a session: the job is open, its limit is the one that
+/// [`Job::open_value`](crate::Job::open_value) stands for, and the session is alive.
 #[must_use]
-pub fn may_claim(lane: &LaneKeys, session: &str) -> [Compare; 2] {
-    [txn::exists(lane.open()), txn::exists(lane.session(session))]
+pub fn may_claim(lane: &LaneKeys, session: &str, open_value: &Bytes) -> [Compare; 2] {
+    [txn::has_value(lane.open(), open_value.clone()), txn::exists(lane.session(session))]
 }
 
 /// Retries a claim that may already have been applied. On failure, the response shows who holds the task.
 #[must_use]
-pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
+pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder, open_value: &Bytes) -> Txn {
     let mut txn = claim(lane, idle, holder);
-    txn.compares.extend(may_claim(lane, &holder.session));
+    txn.compares.extend(may_claim(lane, &holder.session, open_value));
     txn.failure = vec![txn::get(lane.state(&State::Running, idle.index))];
     txn.failure.extend(idle.read_task(lane));
     txn
@@ -246,7 +292,8 @@ pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
         // Another task may have the same number.
         compares.push(txn::is_absent(running.clone()));
     }
-    let mut success = vec![txn::delete(idle.key(lane)), txn::put(running, encode(holder))];
+    let mut success = idle.leave(lane);
+    success.push(txn::put(running, encode(holder)));
     let name = format!("{}/{:08x}", lane.job(), idle.index);
     let job_slot = holder.slots.job.map(|number| lane.job_slot(number));
     let key_slot = holder.slots.key.zip(idle.past.key.as_ref()).map(|(number, key)| lane.key_slot(key, number));
@@ -439,17 +486,29 @@ pub fn put_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> T
     Txn { compares: run.is_held(lane), success, failure: Vec::new() }
 }
 
-/// Writes the state of a task that becomes idle. In a queue, it takes the position in `past`, unless it is delayed.
+/// Writes the state of a task that becomes idle. In a queue, it takes the position in `past`, unless it is delayed, and
+/// a ready task with a key joins the line of that key.
 pub(crate) fn enter(lane: &LaneKeys, index: u32, to: &State, past: &TaskHistory) -> Vec<Op> {
-    let Some(queued) = &past.queued else { return vec![txn::put(lane.state(to, index), encode(past))] };
-    let position = if let State::Delayed { until_ms } = to { *until_ms } else { queued.position };
-    let status = Status { state: to.group(), past: past.at(position) };
-    let mut ops = vec![txn::put(lane.status(&queued.id), with_body(&status, &[]))];
-    if planted(Defect::RetryNotQueued) && status.state == Group::Delayed && past.tries() > 0 {
+    let Some(Queued { id, position }) = &past.queued else {
+        return vec![txn::put(lane.state(to, index), encode(past))];
+    };
+    let position = if let State::Delayed { until_ms } = to { *until_ms } else { *position };
+    let state = if to.group() == Group::Ready && past.key.is_some() { Group::Blocked } else { to.group() };
+    let status = Status { state, past: past.at(position) };
+    let mut ops = vec![txn::put(lane.status(id), with_body(&status, &[]))];
+    let is_retry = state == Group::Delayed && past.tries() > 0;
+    if planted(Defect::RetryNotQueued) && is_retry {
         return ops;
     }
     let value = encode(&TaskHistory { queued: None, ..status.past });
-    ops.push(txn::put(lane.queued(to.group(), position, &queued.id), value));
+    ops.push(txn::put(lane.queued(state, position, id), value.clone()));
+    if let (Group::Blocked, Some(key)) = (state, &past.key) {
+        ops.push(txn::put(lane.in_line(key, position, id), value));
+    }
+    // Only a run at version 7 has a start.
+    if is_retry && past.started_ms > 0 {
+        ops.push(txn::put(lane.retrying(position, id), Bytes::new()));
+    }
     ops
 }
 
@@ -525,7 +584,7 @@ pub(crate) fn run_with_number(lane: &LaneKeys, run: &Run, result: &TxnResult) ->
 /// Changes the state of an idle task.
 #[must_use]
 pub fn shift(lane: &LaneKeys, idle: &IdleTask, to: &State, past: &TaskHistory) -> Txn {
-    let mut ops = vec![txn::delete(idle.key(lane))];
+    let mut ops = idle.leave(lane);
     ops.extend(enter(lane, idle.index, to, past));
     Txn { compares: vec![idle.is_unchanged(lane)], success: ops, failure: Vec::new() }
 }

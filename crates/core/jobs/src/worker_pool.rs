@@ -31,6 +31,8 @@ use self::suspects::Suspects;
 use crate::attempts::End;
 use crate::candidates::{SlotUsage, WINDOW};
 use crate::keys::LaneKeys;
+use crate::layout::Layout;
+use crate::queue::addition;
 use crate::queue::shared_claim::SharedClaim;
 use crate::queue::window::{self, Window};
 use crate::record::{Holder, JobRecord, JobState};
@@ -54,7 +56,8 @@ const FULL_RETRY_MS: u64 = 1000;
 
 #[derive(Debug, Clone)]
 enum Step {
-    Claim(IdleTask, Holder),
+    /// With the [`Job::open_value`](crate::Job::open_value) for which its slots were chosen.
+    Claim(IdleTask, Holder, Bytes),
     SharedClaim(SharedClaim),
     /// Deletes the key of a shared claim.
     Close(Bytes),
@@ -125,6 +128,7 @@ enum Session {
 pub struct WorkerPool {
     record: JobRecord,
     lane: LaneKeys,
+    pub(crate) layout: Layout,
     prng: Prng,
     /// How long an idle pool waits for a wake-up before it scans anyway.
     poll_interval_ms: u64,
@@ -149,6 +153,8 @@ pub struct WorkerPool {
     is_full: bool,
     taken: SlotUsage,
     claiming: BTreeSet<u32>,
+    /// The tasks whose [`Step::SetAside`] has no response yet.
+    setting_aside: BTreeSet<u32>,
     /// Tasks claimed since the current scan started, which may still list them.
     fresh: BTreeSet<u32>,
     held: BTreeMap<u32, Held>,
@@ -187,6 +193,7 @@ impl WorkerPool {
         Self {
             window: record.job.is_queue().then(|| Window::new(lane.clone(), CHECK_MS, poll_interval_ms)),
             lane,
+            layout: Layout::Version7,
             record,
             prng: Prng::new(seed),
             poll_interval_ms,
@@ -204,6 +211,7 @@ impl WorkerPool {
             is_full: false,
             taken: SlotUsage::default(),
             claiming: BTreeSet::new(),
+            setting_aside: BTreeSet::new(),
             fresh: BTreeSet::new(),
             held: BTreeMap::new(),
             steps: VecDeque::new(),
@@ -299,7 +307,7 @@ impl WorkerPool {
     }
 
     fn is_busy_with(&self, index: u32) -> bool {
-        self.held.contains_key(&index) || self.claiming.contains(&index)
+        self.held.contains_key(&index) || self.claiming.contains(&index) || self.setting_aside.contains(&index)
     }
 
     /// In a queue, when the task became due that one more worker would get.
@@ -352,9 +360,26 @@ impl WorkerPool {
         true
     }
 
+    pub(crate) fn set_worker(&mut self, index: u32, token: Revision, name: &str) {
+        let records_runs = self.records_runs();
+        if let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token)
+            && records_runs
+        {
+            name.clone_into(&mut held.run.holder.past.worker);
+        }
+    }
+
+    /// Whether a task's history has the start and the worker of its last run.
+    fn records_runs(&self) -> bool {
+        self.window.is_some() && self.layout == Layout::Version7
+    }
+
     /// A worker has ended its run. Nothing happens if the task is no longer held.
-    pub fn finished(&mut self, index: u32, token: Revision, end: End) {
+    pub fn finished(&mut self, index: u32, token: Revision, mut end: End) {
         let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token) else { return };
+        if let (End::Done(_, changes), Some(id)) = (&mut end, held.run.holder.past.id()) {
+            addition::spare_own_task(&mut changes.ops, &self.lane, id);
+        }
         match (&held.end, &end) {
             (None, _) => {
                 held.end = Some(end);

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use bytes::Bytes;
-use jobs::queue::addition::{self, Addition, Obstacle, Step};
+use futures_util::StreamExt as _;
+use jobs::queue::addition::{self, Action, Addition, Known, Step};
 use jobs::queue::backlog::Count;
-use jobs::queue::{definition, status};
-use jobs::{JobRecord, batch, keys, txn};
+use jobs::queue::definition;
+use jobs::queue::status::{self, Lookup, TaskStatus};
+use jobs::{JobRecord, keys, txn};
 use member::errors::Error;
 use member::request::{Context, RequestPath};
 use mvcc::{Op, Put, RangeRequest, Reject, Txn};
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
 use crate::queue_access::{QueueAccess, READ_WRITE, admit, refused};
+use crate::queue_tasks::{Found, find_all};
 
 /// An addition starts a new sample after this long.
 const SAMPLE_TTL: Duration = Duration::from_secs(1);
@@ -34,7 +36,9 @@ const FALLBACK_TTL: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const SAMPLES_MAX: usize = 1024;
 /// How often a request is sent. Each rejection but the last shows a change of one of its queues or tasks.
-const ATTEMPTS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 16;
+/// After this many rejections, a replacement no longer depends on the state of its task.
+const CONTENDED_ATTEMPTS: usize = 3;
 
 /// Serves the additions of one client thread.
 pub struct Additions {
@@ -118,7 +122,8 @@ impl Additions {
                 Err(error @ Error::Rejected(Reject::KeyNotFound | Reject::DuplicateKey)) => error,
                 result => return result,
             };
-            let is_corrected = self.correct(client, &mut txn).await.map_err(not_applied)?;
+            let is_corrected =
+                self.correct(client, &mut txn, attempt >= CONTENDED_ATTEMPTS).await.map_err(not_applied)?;
             // The task that was in the way may have expired since. Otherwise the cause is another operation.
             if !is_corrected && attempt > 1 {
                 return Err(rejection);
@@ -128,27 +133,31 @@ impl Additions {
         Err(Error::precondition("a queue or its tasks keep changing, or one of its keys was edited by hand"))
     }
 
-    /// Disables the additions of a rejected request whose tasks exist already, and rebuilds those whose queues have
-    /// changed. Returns whether there were any.
-    async fn correct(&self, client: &Client, rejected: &mut Txn) -> Result<bool, Error> {
-        let rejected_at = Instant::now();
-        let mut steps = Step::all(&mut rejected.success);
+    /// Builds the steps of a rejected request again, for their queues and tasks as they are now. Returns whether any
+    /// has changed.
+    async fn correct(&self, client: &Client, rejected: &mut Txn, is_contended: bool) -> Result<bool, Error> {
+        let mut queues: BTreeMap<String, Vec<Step<'_>>> = BTreeMap::new();
+        for step in Step::all(&mut rejected.success) {
+            queues.entry(step.queue().to_owned()).or_default().push(step);
+        }
         let mut is_corrected = false;
-        while !steps.is_empty() {
-            let checked = steps.split_off(steps.len().saturating_sub(batch::PARTS_MAX));
-            let reads = checked.iter().map(|step| Op::Txn(step.request())).collect();
-            let (_, result) = client.txn(txn::always(reads)).await?;
-            for (mut step, result) in checked.into_iter().zip(batch::results(result)) {
-                match step.on_response(&result) {
-                    None => continue,
-                    Some(Obstacle::SameTask) => {}
-                    Some(Obstacle::OtherTask(refusal)) => return Err(refused(refusal)),
-                    Some(Obstacle::OtherQueue) => {
-                        let queue = self.sample(step.queue(), rejected_at).await?;
-                        step.rebuild(&queue.record, client.layout()).map_err(refused)?;
-                    }
-                }
-                is_corrected = true;
+        for (name, steps) in queues {
+            let found = self.access.find(&name).await;
+            let sampled = self.last(&name).and_then(|sample| sample.last_known());
+            if sampled.is_some_and(|queue| found.as_ref().is_ok_and(|record| *record != queue.record) || found.is_err())
+            {
+                self.forget(&name);
+            }
+            let record = found?;
+            let mut tasks = find_all(client, steps.iter().map(|step| Lookup::new(&record, &step.id)).collect());
+            for step in steps {
+                let task = readable(tasks.next().await)?;
+                let known = match &task {
+                    None => Known::Nothing,
+                    Some(task) if is_contended => Known::Contended(task),
+                    Some(task) => Known::Task(task),
+                };
+                is_corrected |= step.correct(known, &record, client.layout()).map_err(refused)?;
             }
         }
         Ok(is_corrected)
@@ -157,19 +166,19 @@ impl Additions {
     async fn replace(&self, client: &Client, ops: &mut [Op]) -> Result<(), Error> {
         for (name, tasks) in by_queue(ops)? {
             admit(client, &name, READ_WRITE).await?;
-            let mut payloads = BTreeMap::new();
-            for (_, task) in &tasks {
-                match payloads.entry(task.id.as_str()) {
-                    Entry::Vacant(entry) => drop(entry.insert(&task.payload)),
-                    Entry::Occupied(first) if **first.get() == task.payload => {}
-                    Entry::Occupied(_) => return Err(refused(addition::taken(&name, &task.id))),
-                }
-            }
-            let queue = self.reserve(client, &name, &payloads).await?;
+            let mut firsts = distinct(&name, &tasks)?;
+            let added: Vec<&str> =
+                firsts.values().filter(|task| task.action != Action::Cancel).map(|task| &*task.id).collect();
+            let queue = self.reserve(client, &name, &added).await?;
             let now_ms = self.access.now_ms().await;
+            // An addition usually finds its ID free, and the others do not.
+            let changes = tasks.iter().filter(|(_, task)| task.action != Action::Add);
+            let mut changed = find_all(client, changes.map(|(_, task)| Lookup::new(&queue.record, &task.id)).collect());
             for (position, task) in &tasks {
-                let step = task.step(&queue.record, client.layout(), now_ms).map_err(refused)?;
-                let is_first = payloads.remove(task.id.as_str()).is_some();
+                let found = if task.action == Action::Add { None } else { readable(changed.next().await)? };
+                let known = found.as_ref().map_or(Known::Nothing, Known::Task);
+                let step = task.step_for(known, &queue.record, client.layout(), now_ms).map_err(refused)?;
+                let is_first = firsts.remove(task.id.as_str()).is_some();
                 ops[*position] = Op::Txn(if is_first { step } else { addition::repeated(&queue.record, &task.id) });
             }
         }
@@ -177,7 +186,7 @@ impl Additions {
     }
 
     /// Returns the queue, if it accepts tasks with these IDs.
-    async fn reserve(&self, client: &Client, name: &str, ids: &BTreeMap<&str, &Bytes>) -> Result<Arc<Queue>, Error> {
+    async fn reserve(&self, client: &Client, name: &str, ids: &[&str]) -> Result<Arc<Queue>, Error> {
         let arrived = Instant::now();
         let recent = self.recent(name);
         let cached = match recent.last_known() {
@@ -264,7 +273,7 @@ impl Sample {
         definition::check(&record).map_err(refused)?;
         let count = Count::new(&record, access.now_ms().await).without_runs();
         let backlog = access.client(Context::MEMBER).query(count).await?;
-        let waiting = Mutex::new(backlog.ready + backlog.delayed + backlog.failed);
+        let waiting = Mutex::new(backlog.waiting());
         Ok(Arc::new(Queue { sampled_at: self.not_before, record, waiting }))
     }
 }
@@ -275,8 +284,11 @@ impl Queue {
         total <= self.record.job.capacity / 2 && self.sampled_at.elapsed() < FALLBACK_TTL
     }
 
-    /// Counts one or more further tasks, if all of them fit.
+    /// Counts further tasks, if all of them fit.
     fn reserve(&self, tasks: usize) -> Result<(), Error> {
+        if tasks == 0 {
+            return Ok(());
+        }
         let mut waiting = self.waiting.lock();
         let total = *waiting + tasks as u64;
         addition::check_capacity(&self.record, total - 1).map_err(refused)?;
@@ -303,20 +315,53 @@ fn by_queue(ops: &[Op]) -> Result<BTreeMap<String, Vec<(usize, Addition)>>, Erro
     Ok(queues)
 }
 
+/// The first operation for each ID. Only an addition may be repeated, and only with the same payload.
+fn distinct<'a>(queue: &str, tasks: &'a [(usize, Addition)]) -> Result<BTreeMap<&'a str, &'a Addition>, Error> {
+    let mut firsts: BTreeMap<&str, &Addition> = BTreeMap::new();
+    for (_, task) in tasks {
+        match firsts.entry(&task.id) {
+            Entry::Vacant(entry) => drop(entry.insert(task)),
+            Entry::Occupied(first) if first.get().action != Action::Add || task.action != Action::Add => {
+                let id = &task.id;
+                return Err(Error::invalid(format!(
+                    "a request that replaces or cancels the task {id:?} may name it only once"
+                )));
+            }
+            Entry::Occupied(first) if first.get().payload == task.payload => {}
+            Entry::Occupied(_) => return Err(refused(addition::taken(queue, &task.id))),
+        }
+    }
+    Ok(firsts)
+}
+
 fn decode(put: &Put) -> Result<(String, Addition), Error> {
-    let pb::TaskAddition { queue, id, payload, delay_ms } = pb::TaskAddition::decode(put.value.clone())
+    use pb::task_addition::Action as Requested;
+    let pb::TaskAddition { queue, id, payload, delay_ms, key, action } = pb::TaskAddition::decode(put.value.clone())
         .map_err(|error| Error::invalid(format!("the value of an addition must be a TaskAddition: {error}")))?;
     addition::check_id(&id).map_err(refused)?;
-    if put.key != keys::addition(&queue, &id) || put.lease.0 != 0 {
-        return Err(Error::invalid("an addition must have the key sinew-jobs/QUEUE:0/add/ID, and no lease"));
+    let action = match Requested::try_from(action) {
+        Ok(Requested::Add) => Action::Add,
+        Ok(Requested::Replace) => Action::Replace,
+        Ok(Requested::Cancel) => Action::Cancel,
+        Err(_) => return Err(Error::invalid(format!("an addition has no action {action}"))),
+    };
+    let task = Addition { id, payload, delay_ms, key: Some(key).filter(|key| !key.is_empty()), action };
+    if put.key != keys::addition(&queue, &task.id, task.needs()) || put.lease.0 != 0 {
+        let key = keys::addition("QUEUE", "ID", task.needs());
+        return Err(Error::invalid(format!("this addition must have the key {}, and no lease", key.escape_ascii())));
     }
-    Ok((queue, Addition { id, payload, delay_ms }))
+    Ok((queue, task))
+}
+
+/// A damaged task is a permanent error, so that a pool fails only the result that names it.
+fn readable(found: Option<Found>) -> Result<Option<TaskStatus>, Error> {
+    found.expect("each task was looked for")?.map_err(|damaged| Error::precondition(damaged.to_string()))
 }
 
 /// Whether a queue has a task for each of these IDs.
-async fn has_all(client: &Client, record: &JobRecord, ids: &BTreeMap<&str, &Bytes>) -> Result<bool, Error> {
+async fn has_all(client: &Client, record: &JobRecord, ids: &[&str]) -> Result<bool, Error> {
     let name = |key| Op::Range(RangeRequest { key, keys_only: true, ..RangeRequest::default() });
-    for id in ids.keys() {
+    for id in ids {
         let (_, result) = client.txn(txn::always(status::keys(record, id).map(name).into())).await?;
         if txn::ranges(result).all(|found| found.kvs.is_empty()) {
             return Ok(false);

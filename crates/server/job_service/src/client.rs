@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use jobs::compact;
-use jobs::queue::addition::Layout;
-use jobs::{JobRecord, Query};
+use jobs::{JobRecord, Layout, Query};
 use member::errors::Error;
+use member::metrics::queues::Runs;
 use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};
 use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
@@ -154,9 +154,14 @@ impl Client {
         self.backend.state.member_list.cluster_version()
     }
 
-    /// The forms of tasks that all members can read.
+    /// What all members can read.
     pub(crate) fn layout(&self) -> Layout {
-        if self.cluster_version() >= ClusterVersion::COMPACT_TASKS { Layout::Compact } else { Layout::General }
+        Layout::of(self.cluster_version())
+    }
+
+    /// Counts the runs of a queue for the metrics.
+    pub(crate) fn runs(&self, queue: &str) -> Runs {
+        self.backend.state.metrics.queues.runs(queue, &jobs::End::OUTCOMES)
     }
 
     /// The id of this member.

@@ -54,7 +54,7 @@ impl IdleJobs {
         let dependencies = reaper::dependencies(record);
         let mut triggers: Vec<_> = lanes.iter().map(|lane| On::Prefix(lane.group(Group::Running))).collect();
         if record.job.is_queue() {
-            triggers.extend(lanes.iter().map(|lane| On::Prefix(lane.shared_claims())));
+            triggers.extend(lanes.iter().flat_map(|lane| [lane.shared_claims(), lane.replacement("")]).map(On::Prefix));
         }
         triggers.extend(dependencies.iter().map(|name| On::Key(keys::job(name))));
         let count = triggers.len();

@@ -13,11 +13,12 @@
 //!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a worker pool holds its tasks, while it has any
 //! queue_service ── the gRPC methods of queues
+//!   queue_tasks, queue_schedules ── read, list and change their tasks; their schedules
 //! additions ── the tasks that transactions and results add to queues
 //!   queue_access ── permissions, definitions and backlogs of queues
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   idle_jobs ── the jobs that need no scan
-//!   queue_gauges ── the metrics of queues
+//!   queue_gauges ── the metrics and findings of queues
 //!   schedules, load ── the schedules that are due, and the tasks of their jobs
 //! definitions ── follows the changes of jobs and schedules
 //! member_clocks ── the time that most members agree on
@@ -34,7 +35,9 @@ mod load;
 mod member_clocks;
 mod queue_access;
 mod queue_gauges;
+mod queue_schedules;
 mod queue_service;
+mod queue_tasks;
 pub mod reaper;
 mod responses;
 mod scheduled_jobs;

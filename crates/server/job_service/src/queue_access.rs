@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::sinew::v1 as pb;
 use jobs::queue::backlog::{Backlog, Count};
 use jobs::queue::definition::{self, Refusal};
-use jobs::{JobRecord, keys, txn};
+use jobs::{JobRecord, Layout, keys, txn};
 use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
 use mvcc::{Need, Reject, Right, Span};
@@ -61,16 +61,30 @@ impl QueueAccess {
     }
 
     /// Counts the tasks of a queue.
-    pub(crate) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<pb::QueueBacklog, Error> {
+    pub(crate) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<Backlog, Error> {
         let count = Count::new(record, self.now_ms().await);
-        let counted = match client.query(count.clone()).await {
+        match client.query(count.clone()).await {
             // Its later reads are at the revision of the first.
             Err(Error::Rejected(Reject::Compacted)) => client.query(count).await,
             counted => counted,
-        };
-        let Backlog { ready, delayed, running, failed, oldest_age_ms } = counted?;
-        let state = responses::state(record);
-        Ok(pb::QueueBacklog { queue: record.name.clone(), state, ready, delayed, running, failed, oldest_age_ms })
+        }
+    }
+}
+
+pub(crate) fn describe_backlog(record: &JobRecord, backlog: Backlog, layout: Layout) -> pb::QueueBacklog {
+    let Backlog { ready, delayed, retrying, running, failed, oldest_age_ms, workers } = backlog;
+    let workers = (layout == Layout::Version7).then_some(workers);
+    let state = responses::state(record);
+    pb::QueueBacklog {
+        queue: record.name.clone(),
+        state,
+        ready,
+        delayed,
+        retrying,
+        running,
+        failed,
+        oldest_age_ms,
+        workers,
     }
 }
 

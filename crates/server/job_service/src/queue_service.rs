@@ -5,30 +5,24 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use bytes::Bytes;
 use jobs::keys::Group;
-use jobs::queue::addition::check_id;
 use jobs::queue::bulk::{self, Page};
 use jobs::queue::definition::{self, Settings};
-use jobs::queue::status::{self, TaskStatus};
-use jobs::{JobRecord, batch, reaper, txn};
+use jobs::queue::listing::Selection;
+use jobs::{JobRecord, reaper};
 use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, RequestPath};
-use member::shared::key_waits::On;
-use mvcc::{RangeRequest, Reject, Right, Txn};
-use prost::Message as _;
+use mvcc::{Reject, Right};
 use tonic::{Request, Response, Status};
 
 use crate::additions::Additions;
 use crate::client::Client;
-use crate::queue_access::{QueueAccess, READ, READ_WRITE, admit, refused};
-use crate::{check_no_schedule, data_loss, lookup, pages, range};
+use crate::queue_access::{QueueAccess, READ, READ_WRITE, admit, describe_backlog, refused};
+use crate::queue_tasks::{self, Describer};
+use crate::{check_no_schedule, lookup, pages, queue_schedules};
 
 /// How often a guarded step is attempted. A damaged task never passes its guard.
 const ATTEMPTS_MAX: usize = 16;
-const PAGE_TASKS_MAX: usize = 32;
-/// A page ends with the task that exceeds this size, so that it stays below gRPC's default limit of 4 MiB.
-const PAGE_BYTES: usize = 1024 * 1024;
 
 /// Serves `sinew.v1.Queues`.
 pub struct QueuesService {
@@ -48,23 +42,50 @@ impl QueuesService {
         Self { authorizer: Arc::clone(&path.authorizer), additions: Arc::clone(additions) }
     }
 
-    /// The backlogs of all queues, read with the permissions of `context`.
-    pub async fn list_for(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
+    /// The backlogs of the queues that the user of `context` may read.
+    pub async fn visible_to(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
         let client = self.access().client(context);
-        let mut records = Vec::new();
-        pages(&client, reaper::list(), &mut |_, kv| {
-            // The reaper reports a damaged definition, which must not hide the other queues.
-            if let Ok(record) = JobRecord::read(&kv)
-                && record.job.is_queue()
-            {
-                records.push(record);
+        let mut visible = Vec::new();
+        for record in all_queues(&client.privileged()).await? {
+            match admit(&client, &record.name, READ).await {
+                Ok(()) => visible.push(record),
+                Err(Error::Rejected(Reject::PermissionDenied)) => {}
+                Err(error) => return Err(error),
             }
-            Ok(())
-        })
-        .await?;
+        }
+        self.backlogs(&client, &visible).await
+    }
+
+    /// A page of tasks, read with the permissions of `context`.
+    pub async fn tasks_for(
+        &self,
+        context: Context,
+        request: pb::ListTasksRequest,
+    ) -> Result<pb::ListTasksResponse, Error> {
+        let client = self.access().client(context);
+        let record = self.find(&client, &request.queue, READ).await?;
+        Describer::new(&client, &record, self.access().now_ms().await).list(&request).await
+    }
+
+    /// A task, read with the permissions of `context`.
+    pub async fn task_for(&self, context: Context, queue: &str, id: &str) -> Result<pb::QueueTask, Error> {
+        self.task(&self.access().client(context), queue, id, false).await
+    }
+
+    async fn task(&self, client: &Client, queue: &str, id: &str, waits: bool) -> Result<pb::QueueTask, Error> {
+        let record = self.find(client, queue, READ).await?;
+        let task = if waits {
+            queue_tasks::finished(client, &record, id).await?
+        } else {
+            queue_tasks::read(client, &record, id).await?
+        };
+        Describer::new(client, &record, self.access().now_ms().await).describe(task).await
+    }
+
+    async fn backlogs(&self, client: &Client, records: &[JobRecord]) -> Result<Vec<pb::QueueBacklog>, Error> {
         let mut backlogs = Vec::with_capacity(records.len());
-        for record in &records {
-            backlogs.push(self.access().backlog(&client, record).await?);
+        for record in records {
+            backlogs.push(describe_backlog(record, self.access().backlog(client, record).await?, client.layout()));
         }
         Ok(backlogs)
     }
@@ -95,7 +116,7 @@ impl QueuesService {
         definition::check(&record).map_err(refused)?;
         let mut is_store_full = false;
         for _ in 0..ATTEMPTS_MAX {
-            let mut task = read_task(client, &record, id).await?;
+            let mut task = queue_tasks::read(client, &record, id).await?;
             if is_store_full {
                 task.abridge_error();
             }
@@ -148,31 +169,21 @@ impl pb::queues_server::Queues for QueuesService {
                 _ => return Ok(Response::new(pb::OpenQueueResponse { settings: found.as_ref().map(settings_of) })),
             }
         }
-        Err(Error::conflict(format!("other requests keep changing the queue {queue:?}: retry")).into())
+        Err(keeps_changing(&queue).into())
     }
 
     async fn backlog(&self, request: Request<pb::BacklogRequest>) -> Result<Response<pb::BacklogResponse>, Status> {
-        let context = self.authorizer.context(&request);
-        let client = self.access().client(context.clone());
+        let client = self.client(&request);
         let name = request.into_inner().queue;
-        let queues = if name.is_empty() {
-            self.list_for(context).await?
-        } else {
-            let record = self.find(&client, &name, READ).await?;
-            let backlog = self.access().backlog(&client, &record).await?;
-            vec![backlog]
-        };
-        Ok(Response::new(pb::BacklogResponse { queues }))
+        let records =
+            if name.is_empty() { all_queues(&client).await? } else { vec![self.find(&client, &name, READ).await?] };
+        Ok(Response::new(pb::BacklogResponse { queues: self.backlogs(&client, &records).await? }))
     }
 
     async fn get_task(&self, request: Request<pb::GetTaskRequest>) -> Result<Response<pb::QueueTask>, Status> {
         let client = self.client(&request);
         let pb::GetTaskRequest { queue, id, wait } = request.into_inner();
-        let record = self.find(&client, &queue, READ).await?;
-        let task =
-            if wait { finished_task(&client, &record, &id).await? } else { read_task(&client, &record, &id).await? };
-        let state = task.state(self.access().now_ms().await);
-        Ok(Response::new(describe(id, state, task)))
+        Ok(Response::new(self.task(&client, &queue, &id, wait).await?))
     }
 
     async fn cancel_task(
@@ -204,127 +215,98 @@ impl pb::queues_server::Queues for QueuesService {
         let fences = Fences::read(request.metadata())?;
         let request = request.into_inner();
         let change = match request.action() {
-            Action::CancelFailed => bulk::Change::CancelFailed,
-            Action::RetryNow => bulk::Change::RetryNow,
+            Action::Cancel => bulk::Change::Cancel,
+            Action::Retry => bulk::Change::Retry,
             Action::Unspecified => return Err(Status::invalid_argument("the request must specify an action")),
         };
         let record = self.find(&client, &request.queue, READ_WRITE).await?;
         definition::check(&record).map_err(refused)?;
-        let page = Page::new(&record, change, request.page_token).map_err(refused)?;
-        let (revision, result) = client.txn(page.request()).await?;
-        let mut steps = page.read(revision, result);
+        let selection = Selection::parse(&request.state).map_err(refused)?;
         let now_ms = self.access().now_ms().await;
-        let mut changed = 0;
-        let mut sent = send_all(&client, &fences, batch::requests(steps.parts(now_ms)), &mut changed).await;
-        if matches!(sent, Err(Error::Rejected(Reject::NoSpace))) {
-            steps.abridge_errors();
-            let alone = steps.parts(now_ms).into_iter().flat_map(|part| batch::requests(vec![part])).collect();
-            sent = send_all(&client, &fences, alone, &mut changed).await;
-        }
-        sent?;
-        Ok(Response::new(pb::ChangeTasksResponse { changed, next_page_token: steps.next_token }))
+        let page = Page::new(&record, change, selection, &request.page_token, now_ms).map_err(refused)?;
+        Ok(Response::new(queue_tasks::change_all(&client, &fences, page, now_ms).await?))
+    }
+
+    async fn list_tasks(
+        &self,
+        request: Request<pb::ListTasksRequest>,
+    ) -> Result<Response<pb::ListTasksResponse>, Status> {
+        Ok(Response::new(self.tasks_for(self.authorizer.context(&request), request.into_inner()).await?))
     }
 
     async fn list_failed(
         &self,
         request: Request<pb::ListFailedRequest>,
     ) -> Result<Response<pb::ListFailedResponse>, Status> {
-        let client = self.client(&request);
+        let context = self.authorizer.context(&request);
         let pb::ListFailedRequest { queue, page_token } = request.into_inner();
-        let record = self.find(&client, &queue, READ).await?;
-        Ok(Response::new(failed_page(&client, &record, page_token).await?))
+        let request =
+            pb::ListTasksRequest { queue, state: Group::Failed.name().to_owned(), page_token, newest_first: false };
+        let pb::ListTasksResponse { tasks, next_page_token } = self.tasks_for(context, request).await?;
+        Ok(Response::new(pb::ListFailedResponse { tasks, next_page_token }))
+    }
+
+    async fn set_schedule(
+        &self,
+        request: Request<pb::SetScheduleRequest>,
+    ) -> Result<Response<pb::QueueSchedule>, Status> {
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let request = request.into_inner();
+        for _ in 0..ATTEMPTS_MAX {
+            let record = self.find(&client, &request.queue, READ_WRITE).await?;
+            let now_ms = self.access().now_ms().await;
+            if let Some(schedule) = queue_schedules::set(&client, &fences, &record, &request, now_ms).await? {
+                return Ok(Response::new(schedule));
+            }
+        }
+        Err(keeps_changing(&request.queue).into())
+    }
+
+    async fn remove_schedule(
+        &self,
+        request: Request<pb::RemoveScheduleRequest>,
+    ) -> Result<Response<pb::RemoveScheduleResponse>, Status> {
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let pb::RemoveScheduleRequest { queue, name } = request.into_inner();
+        let record = self.find(&client, &queue, READ_WRITE).await?;
+        let removed = queue_schedules::remove(&client, &fences, &record, &name).await?;
+        Ok(Response::new(pb::RemoveScheduleResponse { removed }))
+    }
+
+    async fn list_schedules(
+        &self,
+        request: Request<pb::ListSchedulesRequest>,
+    ) -> Result<Response<pb::ListSchedulesResponse>, Status> {
+        let client = self.client(&request);
+        let record = self.find(&client, &request.into_inner().queue, READ).await?;
+        let schedules = queue_schedules::list(&client, &record, self.access().now_ms().await).await?;
+        Ok(Response::new(pb::ListSchedulesResponse { schedules }))
     }
 }
 
-/// Sends batches, and adds the number of their parts that have succeeded to `changed`.
-async fn send_all(client: &Client, fences: &Fences, requests: Vec<Txn>, changed: &mut u64) -> Result<(), Error> {
-    for request in requests {
-        let (_, result) = client.fenced_txn(request, fences).await?;
-        *changed += batch::results(result).iter().filter(|part| part.succeeded).count() as u64;
-    }
-    Ok(())
-}
-
-async fn read_task(client: &Client, record: &JobRecord, id: &str) -> Result<TaskStatus, Error> {
-    check_id(id).map_err(refused)?;
-    let found = client.query(status::Lookup::new(record, id)).await?.map_err(|damaged| data_loss(&damaged))?;
-    found.ok_or_else(|| {
-        Error::not_found(format!("the queue {:?} has no task {id:?}: it was never added, or has expired", record.name))
+async fn all_queues(client: &Client) -> Result<Vec<JobRecord>, Error> {
+    let mut records = Vec::new();
+    pages(client, reaper::list(), &mut |_, kv| {
+        // The reaper reports a damaged definition, which must not hide the other queues.
+        records.extend(JobRecord::read(&kv).ok().filter(|record| record.job.is_queue()));
+        Ok(())
     })
+    .await?;
+    Ok(records)
 }
 
-async fn finished_task(client: &Client, record: &JobRecord, id: &str) -> Result<TaskStatus, Error> {
-    check_id(id).map_err(refused)?;
-    // Registered before the task is read, so that no change is missed.
-    let [general, compact] = status::keys(record, id).map(|key| client.wait_for(On::Key(key)));
-    let (general, compact) = (general?, compact?);
-    loop {
-        let task = read_task(client, record, id).await?;
-        if task.is_finished() {
-            return Ok(task);
-        }
-        // Many requests may wait, and must not each hold a payload.
-        drop(task);
-        tokio::select! {
-            _ = general.changed_or_poll() => {}
-            () = compact.changed() => {}
-        }
-    }
-}
-
-/// Reads failed tasks of one lane.
-async fn failed_page(client: &Client, record: &JobRecord, token: Bytes) -> Result<pb::ListFailedResponse, Error> {
-    let (lane, start, mut next_page_token) = bulk::resume(record, Group::Failed, token).map_err(refused)?;
-    let end = txn::end_of(&lane.group(Group::Failed));
-    let request = RangeRequest { keys_only: true, ..txn::uncounted(start, end, PAGE_TASKS_MAX + 1) };
-    let mut tasks = Vec::new();
-    let mut bytes = 0;
-    for (position, kv) in range(client, request).await?.into_iter().enumerate() {
-        if position == PAGE_TASKS_MAX || bytes > PAGE_BYTES {
-            next_page_token = kv.key;
-            break;
-        }
-        let Some((_, _, id)) = lane.read_queued(&kv.key) else { continue };
-        if let Some(task) = failed_task(client, record, id).await? {
-            bytes += task.encoded_len();
-            tasks.push(task);
-        }
-    }
-    Ok(pb::ListFailedResponse { tasks, next_page_token })
-}
-
-/// Reads a task that was listed as failed, unless it has been retried or cancelled since.
-async fn failed_task(client: &Client, record: &JobRecord, id: String) -> Result<Option<pb::QueueTask>, Error> {
-    Ok(match client.query(status::Lookup::new(record, &id)).await? {
-        Ok(Some(task)) if task.state(0) == Group::Failed => Some(describe(id, Group::Failed, task)),
-        Ok(_) => None,
-        // One damaged task must not hide the others.
-        Err(damaged) => {
-            let state = Group::Failed.name().to_owned();
-            Some(pb::QueueTask { id, state, error: damaged.to_string(), ..Default::default() })
-        }
-    })
-}
-
-fn describe(id: String, state: Group, task: TaskStatus) -> pb::QueueTask {
-    pb::QueueTask {
-        id,
-        state: state.name().to_owned(),
-        failures: task.past.tries(),
-        payload: task.payload,
-        result: task.result,
-        error: task.past.error,
-        conflicts: task.past.conflicts,
-        revision: task.revision.0,
-    }
+fn keeps_changing(queue: &str) -> Error {
+    Error::conflict(format!("other requests keep changing the queue {queue:?}: retry"))
 }
 
 fn read_settings(settings: pb::QueueSettings) -> Settings {
-    let pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes } = settings;
-    Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes }
+    let pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes, limit } = settings;
+    Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes, limit }
 }
 
 fn settings_of(record: &JobRecord) -> pb::QueueSettings {
-    let Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes } = Settings::of(&record.job);
-    pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes }
+    let Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes, limit } = Settings::of(&record.job);
+    pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes, limit }
 }

@@ -30,7 +30,7 @@ use crate::load::load;
 use crate::member_clocks::MemberClocks;
 use crate::queue_gauges::QueueGauges;
 use crate::schedules::Schedules;
-use crate::{data_loss, get, is_permanent, lookup, range};
+use crate::{data_loss, get, is_permanent, lookup, queue_tasks, range};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -339,7 +339,7 @@ async fn advance(
         let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
         let has_runs = reaper::has_runs(&record, &result);
         let malformed = reaper::malformed_runs(&record, &result);
-        let steps = reaper::steps(&record, &dependencies, result, space, now(time).unix_ms, prng);
+        let steps = reaper::steps(&record, &dependencies, result, space, client.layout(), now(time).unix_ms, prng);
         if steps.is_err() {
             // No other step is left. The damage is still reported.
             for (lane, kv) in malformed.into_iter().take(REPAIRS_MAX) {
@@ -348,7 +348,8 @@ async fn advance(
         }
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
-            if !has_runs {
+            let has_replacements = record.job.is_queue() && queue_tasks::replace_all(client, &record).await?;
+            if !has_runs && !has_replacements {
                 idle.on_idle(&record);
             }
             break;

@@ -9,7 +9,7 @@ use jobs::record::{Committed, TaskHistory, decode, split_body};
 use jobs::{Counts, JobRecord, JobState, LaneKeys, Task, count, keys, reaper, txn};
 use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
-use mvcc::{KeyValue, OpResult, RangeRequest};
+use mvcc::{KeyValue, OpResult, RangeRequest, Reject};
 use tokio::sync::mpsc;
 
 use crate::client::Client;
@@ -54,6 +54,29 @@ pub(crate) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error
         return Err(Error::precondition(format!("{:?} is a queue, which never ends: {advice}", record.name)));
     }
     Ok(())
+}
+
+/// The progress of the jobs that the caller may read.
+pub(crate) async fn list_visible(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
+    match list(client).await {
+        Err(Error::Rejected(Reject::PermissionDenied)) => {}
+        all => return all,
+    }
+    let mut names = Vec::new();
+    pages(&client.privileged(), RangeRequest { keys_only: true, ..reaper::list() }, &mut |_, kv| {
+        names.extend(keys::job_name(&kv.key));
+        Ok(())
+    })
+    .await?;
+    let mut visible = Vec::new();
+    for name in names {
+        match progress(client, &name).await {
+            Ok(report) => visible.push(report),
+            Err(Error::Rejected(Reject::PermissionDenied) | Error::Denied(Denial::NotFound(_))) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(visible)
 }
 
 /// The progress of all jobs.

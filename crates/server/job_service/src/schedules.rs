@@ -5,6 +5,9 @@
 use std::collections::BTreeMap;
 
 use jobs::agenda::Agenda;
+use jobs::queue::backlog::Count;
+use jobs::queue::{addition, definition, periodic};
+use jobs::schedule::Planned;
 use jobs::{Clock, JobState, schedule};
 use member::clock;
 use member::errors::{self, Error};
@@ -12,6 +15,7 @@ use mvcc::OpResult;
 
 use crate::client::Client;
 use crate::lookup;
+use crate::queue_access::refused;
 
 /// If the time goes back by more than this, all schedules are evaluated.
 const CLOCK_JITTER_MS: u64 = 5_000;
@@ -69,6 +73,9 @@ impl Schedules {
             self.agenda.remove(name);
             return Ok(None);
         };
+        if let Some((queue, _)) = periodic::split_name(name) {
+            return self.evaluate_for_queue(client, &planned, queue, time).await;
+        }
         let running = match &planned.running {
             Some(job) => lookup(client, job).await?,
             None => None,
@@ -81,6 +88,31 @@ impl Schedules {
             // The outlook reports an invalid expression.
             Ok(None) | Err(_) => self.agenda.insert(name, outlook.due_ms, ()),
         }
+        Ok(outlook.problem)
+    }
+
+    async fn evaluate_for_queue(
+        &mut self,
+        client: &Client,
+        planned: &Planned,
+        queue: &str,
+        time: Clock,
+    ) -> Result<Option<String>, Error> {
+        let now_ms = time.now_ms(clock::now());
+        let record = lookup(client, queue).await?.filter(|record| definition::check(record).is_ok());
+        let Some(record) = record else {
+            // The removal of a queue ends with that of its schedules.
+            self.agenda.insert(&planned.name, u64::MAX, ());
+            return Ok(None);
+        };
+        let outlook = planned.outlook(None, now_ms);
+        let Some(step) = periodic::tick(planned, &record, now_ms).map_err(Error::precondition)? else {
+            self.agenda.insert(&planned.name, outlook.due_ms, ());
+            return Ok(outlook.problem);
+        };
+        let backlog = client.query(Count::new(&record, now_ms).without_runs()).await?;
+        addition::check_capacity(&record, backlog.waiting()).map_err(refused)?;
+        client.txn(step).await?;
         Ok(outlook.problem)
     }
 }

@@ -68,9 +68,9 @@ impl JobsService {
         }
     }
 
-    /// The progress of all jobs, read with the permissions of `context`.
-    pub async fn list_for(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
-        responses::list(&Client::new(Arc::clone(&self.backend), context)).await
+    /// The progress of the jobs that the user of `context` may read.
+    pub async fn visible_to(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
+        responses::list_visible(&Client::new(Arc::clone(&self.backend), context)).await
     }
 
     /// A client with the permissions of the request's sender.
@@ -131,8 +131,13 @@ impl pb::jobs_server::Jobs for JobsService {
         let pool = self.pool(&client, &jobs, Terms { fences, shares_claims: hello.shares_claims })?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, stream) = mpsc::channel(RESPONSES_MAX);
-        let joined =
-            Joined { responses: sender.clone(), client: Arc::clone(&client), batches: hello.batches, run_statuses };
+        let joined = Joined {
+            responses: sender.clone(),
+            client: Arc::clone(&client),
+            name: hello.name,
+            batches: hello.batches,
+            run_statuses,
+        };
         pool.send(Event::Joined(id, joined))
             .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
         let additions = Arc::clone(&self.additions);
@@ -171,7 +176,7 @@ impl pb::jobs_server::Jobs for JobsService {
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        Ok(Response::new(pb::ListResponse { jobs: self.list_for(self.authorizer.context(&request)).await? }))
+        Ok(Response::new(pb::ListResponse { jobs: responses::list(&self.client(&request)).await? }))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {

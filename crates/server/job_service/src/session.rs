@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::LeaseId;
+use jobs::keys::lease_of;
 use jobs::{LaneKeys, txn};
 use member::errors::Error;
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ pub(crate) async fn open(client: &Client, lane: &LaneKeys) -> Result<String, Err
 
 /// Renews the session with the newest worker's token, until the lease is gone or renewals fail for a whole TTL.
 pub(crate) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) {
-    let Some(id) = lease(&session) else { return };
+    let Some(id) = lease_of(&session) else { return };
     let ttl = Duration::from_secs(TTL_S.unsigned_abs());
     let mut renewed = Instant::now();
     while renewed.elapsed() < ttl {
@@ -45,12 +45,8 @@ pub(crate) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) 
 
 /// Revokes the session's lease.
 pub(crate) async fn close(client: &Client, session: &str) {
-    let Some(id) = lease(session) else { return };
+    let Some(id) = lease_of(session) else { return };
     if let Err(status) = client.revoke(id).await {
         tracing::debug!(%status, "cannot revoke the session of a worker pool; it will expire");
     }
-}
-
-fn lease(session: &str) -> Option<LeaseId> {
-    i64::from_str_radix(session, 16).ok().map(LeaseId)
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, Revision};
+use base::Revision;
 use jobs::Lane;
 use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, spread};
@@ -302,8 +302,7 @@ impl<'a> Submission<'a> {
         }
         let JobRecord { name, job, .. } = &self.record;
         check_no_schedule(self.client, name).await?;
-        let is_distinct = self.client.cluster_version() >= ClusterVersion::COMPACT_TASKS;
-        let create = if is_distinct { job::create_distinct(name, job) } else { job::create(name, job) };
+        let create = job::create_distinct(name, job, self.client.layout());
         let (revision, result) = self.apply(create, "the job may not have been created: repeat the call").await?;
         self.record.changed = revision;
         self.record.job.has_used_name = job::has_used_name(&result);

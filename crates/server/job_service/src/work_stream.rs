@@ -10,6 +10,7 @@ use api::sinew::v1::work_response::Is as ResponseKind;
 use base::Revision;
 use futures_util::{Stream, StreamExt as _, stream};
 use jobs::pool_set::CAPACITY_MAX;
+use jobs::queue::definition::DURATION_MS_MAX;
 use jobs::task::RESULT_BYTES_MAX;
 use jobs::{Changes, End};
 use member::convert;
@@ -104,7 +105,14 @@ async fn event(id: u64, additions: &Additions, client: &Client, request: pb::Wor
             }
         }
         Some(Is::Failed(failed)) => {
-            Event::Finished(id, named(failed.run.ok_or_else(without_run)?), End::Failed(failed.error, failed.r#final))
+            let end = match failed.later_ms {
+                Some(delay_ms) if delay_ms <= DURATION_MS_MAX => End::Deferred(delay_ms),
+                Some(delay_ms) => {
+                    End::Failed(format!("a task is deferred by at most ten years, not {delay_ms} ms"), false)
+                }
+                None => End::Failed(failed.error, failed.r#final),
+            };
+            Event::Finished(id, named(failed.run.ok_or_else(without_run)?), end)
         }
         Some(Is::Release(run)) => Event::Finished(id, named(run), End::Released),
         Some(Is::Draining(_)) => Event::Draining(id),

@@ -18,11 +18,13 @@ use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
 use jobs::keys::Group;
+use jobs::queue::workers::Presence;
 use jobs::roster::RunId;
 use jobs::run_status::RunStatuses;
-use jobs::{End, JobRecord, PoolSet, Roster, Run, StoreResponse, keys};
+use jobs::{End, JobRecord, Layout, PoolSet, Roster, Run, StoreResponse, keys};
 use member::clock::unix_ms;
 use member::errors::Error;
+use member::metrics::queues::Runs;
 use member::request::Fences;
 use member::shared::key_waits::{On, Wait, Wakeup};
 use tokio::sync::{mpsc, watch};
@@ -54,6 +56,7 @@ pub(crate) struct Terms {
 pub(crate) struct Joined {
     pub(crate) responses: Responses,
     pub(crate) client: Arc<Client>,
+    pub(crate) name: String,
     /// Whether it knows the messages of release 0.7.
     pub(crate) batches: bool,
     /// The runs that it holds.
@@ -83,6 +86,8 @@ pub(crate) enum Event {
     TokenExpired(Box<Self>),
     /// A request with this authority was refused for a fence or a permission. The inner event has its response.
     Forbidden(Authority, Error, Box<Self>),
+    /// The list of the workers was written, or not.
+    Listed(Result<(), Error>),
     /// A task of a pool can start, with the value of its target.
     Begin(u64, usize, Box<Run>, Option<(Bytes, Revision)>),
     /// This and the following variants are inputs for the pool with the given index.
@@ -132,6 +137,9 @@ pub(crate) struct WorkerPoolHost {
     /// Whether any worker has joined yet; the host starts just before its first worker joins.
     had_workers: bool,
     roster: Roster,
+    presence: Presence,
+    /// The metrics of each queue, by its name.
+    runs: BTreeMap<String, Runs>,
     /// The runs that their workers have not received yet, because their targets are being read.
     unsent: BTreeMap<RunId, u64>,
     /// The reason why the host cannot continue.
@@ -166,6 +174,8 @@ impl WorkerPoolHost {
         if terms.shares_claims {
             pools.share_claims();
         }
+        let queues = jobs.iter().filter(|record| record.job.is_queue() && keys::check_name(&record.name).is_ok());
+        let runs = queues.map(|record| (record.name.clone(), client.runs(&record.name))).collect();
         Self {
             client: watch::Sender::new(client),
             terms,
@@ -180,6 +190,8 @@ impl WorkerPoolHost {
             workers: BTreeMap::new(),
             had_workers: false,
             roster: Roster::default(),
+            presence: Presence::default(),
+            runs,
             unsent: BTreeMap::new(),
             failure: None,
             sessions: BTreeMap::new(),
@@ -235,17 +247,39 @@ impl WorkerPoolHost {
             return until_ms;
         }
         self.pools.set_wall_clock(self.clocks.cached_now_ms().wrapping_sub(now_ms()).cast_signed());
+        self.pools.set_layout(self.client().layout());
         loop {
             let now_ms = now_ms();
             self.roster.update(&mut self.pools, now_ms);
             let effects = self.pools.poll(now_ms);
             if effects.is_empty() || self.failure.is_some() {
-                return self.pools.wake_ms().min(self.roster.wake_ms(now_ms));
+                return self.pools.wake_ms().min(self.roster.wake_ms(now_ms)).min(self.maybe_list_workers(now_ms));
             }
             for (pool, effect) in effects {
                 self.execute(pool, effect);
             }
         }
+    }
+
+    /// Writes which workers its queues have, if that has changed. Returns when to call this again.
+    fn maybe_list_workers(&mut self, now_ms: u64) -> u64 {
+        let client = self.client();
+        if self.runs.is_empty() || self.dismissal.is_some() || client.layout() == Layout::Version6 {
+            return u64::MAX;
+        }
+        let mut lanes = Vec::new();
+        for (pool, lane) in self.pools.lane_keys().enumerate() {
+            if lane.is_first_of_queue() {
+                lanes.extend(self.sessions.get(&pool).map(|session| (lane, session.as_str())));
+            }
+        }
+        if lanes.is_empty() {
+            return u64::MAX;
+        }
+        if let Some(step) = self.presence.poll(&lanes, self.roster.runs(), now_ms) {
+            self.spawn(async move { Event::Listed(client.txn(step).await.map(drop)) });
+        }
+        self.presence.wake_ms()
     }
 
     fn client(&self) -> Arc<Client> {
@@ -259,7 +293,8 @@ impl WorkerPoolHost {
             let mut triggers = vec![(On::Key(keys::job(lane.job())), false)];
             if lane.is_queue() {
                 triggers.push((On::Key(lane.open()), false));
-                triggers.extend([Group::Ready, Group::Delayed].map(|group| (On::Prefix(lane.group(group)), true)));
+                let waited = [lane.group(Group::Ready), lane.group(Group::Delayed), lane.key_slots(), lane.job_slots()];
+                triggers.extend(waited.map(|prefix| (On::Prefix(prefix), true)));
             } else {
                 triggers.extend([lane.all(), lane.key_slots()].map(|prefix| (On::Prefix(prefix), false)));
             }
@@ -276,12 +311,13 @@ impl WorkerPoolHost {
     fn take(&mut self, event: Event) {
         match event {
             Event::Joined(_, joined) if self.dismissal.is_some() => turn_away(&joined.responses),
-            Event::Joined(id, Joined { responses, client, batches, run_statuses }) => {
+            Event::Joined(id, Joined { responses, client, name, batches, run_statuses }) => {
                 self.client.send_replace(Arc::clone(&client));
                 self.suspended_until_ms = None;
                 self.had_workers = true;
                 self.workers.insert(id, Worker { responses, client, batches, counted: BTreeSet::new() });
                 self.roster.join(id, now_ms());
+                self.presence.join(id, &name);
                 for (run, run_status) in run_statuses {
                     self.resume_run(id, run, run_status);
                 }
@@ -306,6 +342,10 @@ impl WorkerPoolHost {
                 self.take(*response);
             }
             Event::Left(id) => self.on_left(id),
+            Event::Listed(result) => {
+                let result = result.inspect_err(|error| tracing::debug!(%error, "cannot list the workers of a queue"));
+                self.presence.on_written(result.is_ok());
+            }
             Event::Begin(id, pool, run, target) => {
                 // It may have been stopped meanwhile, or its worker may have left. A dismissal is about to stop it.
                 if self.dismissal.is_none() && self.unsent.remove(&(run.index, run.token)).is_some() {
@@ -340,6 +380,7 @@ impl WorkerPoolHost {
         }
         self.workers.remove(&id);
         self.roster.leave(id, now_ms());
+        self.presence.leave(id);
     }
 
     fn disconnect(&mut self, id: u64, status: Status) {

@@ -1,7 +1,7 @@
 //! The commands that the demo reads from standard input.
 //!
-//! Invariant: the demo keeps running whatever happens to its input. It sends no request of its own before the first
-//! command.
+//! Invariant: without `--until-eof`, the demo keeps running whatever happens to its input. It sends no request of its
+//! own before the first command.
 
 use std::io::{self, BufRead as _, Read as _};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use super::members::Members;
 use super::moves::{self, Follower};
 use super::output::report;
 use super::requests::{change, list};
+use crate::signals::Monitor;
 
 const HELP: &str = "\
 add [ZONE]    add a node; replicas move to it
@@ -35,14 +36,17 @@ const LINE_BYTES_MAX: u64 = 1024;
 /// How often a terminal is checked for input.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Executes commands on a background thread, until the input ends.
-pub(super) fn spawn(members: Arc<Mutex<Members>>) -> io::Result<()> {
+/// Executes commands on a background thread, until the input ends. Then it stops the demo through `at_eof`.
+pub(super) fn spawn(members: Arc<Mutex<Members>>, at_eof: Option<Monitor>) -> io::Result<()> {
     let mut console = Console { members, is_following: false };
     let work = move || {
         while let Some(line) = read_line() {
             if let Err(failure) = console.execute(&line.split_whitespace().collect::<Vec<_>>()) {
                 report(&format!("error: {}", failure.reason()));
             }
+        }
+        if let Some(monitor) = at_eof {
+            monitor.stop();
         }
     };
     thread::Builder::new().name("console".to_owned()).spawn(work).map(drop)

@@ -13,7 +13,7 @@ mod requests;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use connect::{Failure, private_files, rlimit};
 use ctl::PartitionFlags;
 use kernel::Protocol;
@@ -46,7 +46,8 @@ Examples:
   sinew demo --consensus zab     Use a different consensus protocol
   sinew demo --partitions 16     Spread the keys over 16 replicated partitions
   sinew demo --data-dir ./demo   Keep the data; run it again to resume
-  sinew demo --tls               Use TLS for members and clients")]
+  sinew demo --tls               Use TLS for members and clients
+  sinew demo --nodes 1 --base-port 0 -w json   Run a server for tests")]
 pub(crate) struct DemoArgs {
     /// Number of members
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
@@ -54,9 +55,9 @@ pub(crate) struct DemoArgs {
     /// Keep the data in this directory instead of a temporary one
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// First port to use; each member takes two consecutive ports
+    /// First port to use; each member takes two consecutive ports. 0 selects any free ports
     /// [default: 2379, or any free ports if those are in use]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=BASE_PORT_MAX))]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=BASE_PORT_MAX))]
     base_port: Option<u16>,
     /// Consensus protocol: raft, multi-paxos, zab or paxos-raft [default: the protocol of the existing data, or raft]
     #[arg(long, value_name = "PROTOCOL")]
@@ -66,9 +67,21 @@ pub(crate) struct DemoArgs {
     /// Use TLS for peer and client connections; generates the certificates and prints how to use them
     #[arg(long)]
     tls: bool,
+    /// Output format. With json, the first line has the endpoints and the data directory, once the cluster is ready
+    #[arg(long, short = 'w', value_name = "FORMAT", default_value = "simple")]
+    write_out: Format,
+    /// Also stop when standard input ends, as when the program that has started the demo exits
+    #[arg(long)]
+    until_eof: bool,
     /// Log level: debug, info, warn or error
     #[arg(long, value_name = "LEVEL", default_value = "error")]
     log_level: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Simple,
+    Json,
 }
 
 /// Runs the cluster until Ctrl-C.
@@ -99,7 +112,7 @@ pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     let members = Members::start(blueprint, signals.monitor.clone())?;
     let (text, readiness) = (welcome(&members, arguments), members.readiness());
     let members = Arc::new(Mutex::new(members));
-    let result = serve(&members, readiness, text, &signals);
+    let result = serve(&members, readiness, text, &signals, arguments.until_eof);
     // Other threads share the members, so they must be stopped explicitly before their directory is removed.
     members.lock().stop_all();
     result
@@ -111,11 +124,13 @@ fn serve(
     readiness: Vec<watch::Receiver<Readiness>>,
     welcome: String,
     signals: &Signals,
+    stops_at_eof: bool,
 ) -> Result<(), Failure> {
     let shared = Arc::clone(members);
+    let at_eof = stops_at_eof.then(|| signals.monitor.clone());
     when_ready(readiness, move || {
         report(&welcome);
-        if let Err(error) = console::spawn(shared) {
+        if let Err(error) = console::spawn(shared, at_eof) {
             report(&format!("cannot read commands: {error}"));
         }
     })?;
@@ -178,6 +193,9 @@ impl Drop for DataDir {
 fn welcome(members: &Members, arguments: &DemoArgs) -> String {
     let Blueprint { directory, certificates, .. } = members.blueprint();
     let endpoints: Vec<String> = members.running().map(|(_, ports)| format!("127.0.0.1:{}", ports.client)).collect();
+    if arguments.write_out == Format::Json {
+        return serde_json::json!({"endpoints": endpoints, "data_dir": directory.to_string_lossy()}).to_string();
+    }
     let mut text = format!("A cluster of {} is running.\n\n", endpoints.len());
     let endpoints = endpoints.join(",");
     for (name, ports) in members.running() {

@@ -28,7 +28,16 @@ pub(super) struct PortChoice {
 impl PortChoice {
     /// Picks two ports for each of these members: the preferred ones, or any free ones if the arguments allow that.
     pub(super) fn pick(self, numbers: Range<u16>) -> Result<Vec<Ports>, String> {
-        let base = self.base.unwrap_or(BASE_PORT);
+        let any_free = |count| free_ports(count).map_err(|error| format!("no free ports: {error}"));
+        let base = match self.base.unwrap_or(BASE_PORT) {
+            0 if self.is_kept => {
+                return Err(
+                    "a cluster with --data-dir needs the same ports on every run; omit --base-port 0".to_owned()
+                );
+            }
+            0 => return any_free(numbers.len()),
+            base => base,
+        };
         let wanted: Vec<Ports> =
             numbers.map(|number| Ports { client: base + 2 * number, peer: base + 2 * number + 1 }).collect();
         let taken = wanted.iter().flat_map(|ports| [ports.client, ports.peer]).find(|port| !is_free(*port));
@@ -42,7 +51,7 @@ impl PortChoice {
                  free --base-port and use it every time"
             ));
         }
-        free_ports(wanted.len()).map_err(|error| format!("no free ports: {error}"))
+        any_free(wanted.len())
     }
 }
 

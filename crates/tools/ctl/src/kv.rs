@@ -16,6 +16,7 @@ use clap::Args;
 use connect::client::AttemptError;
 use connect::{Failure, Format, Style, flags};
 use mvcc::end_of_prefix;
+use sinew_client::Scan;
 
 /// A range end of one zero byte means: everything from the key on.
 const FROM_KEY: &[u8] = b"\0";
@@ -155,6 +156,9 @@ pub struct GetArgs {
     /// Get all keys greater than or equal to KEY
     #[arg(long)]
     from_key: bool,
+    /// Continue a list after this key, such as the last one that --limit has returned
+    #[arg(long, value_name = "KEY", conflicts_with = "history")]
+    after: Option<OsString>,
     /// Read at this revision instead of the latest
     #[arg(long, default_value_t = 0, hide_default_value = true, allow_hyphen_values = true)]
     rev: i64,
@@ -277,6 +281,19 @@ impl GetArgs {
             return Err(usage("--min-mod-rev is greater than --max-mod-rev, so nothing can match"));
         }
         let (order, target) = (self.sort_order()?, self.sort_target()?);
+        let (key, range_end) = match &self.after {
+            None => (key, range_end),
+            Some(_) if range_end.is_empty() || target != SortTarget::Key => {
+                return Err(usage(
+                    "`--after` continues a list in the order of its keys: add `--prefix` or a range end, and omit `--sort-by`",
+                ));
+            }
+            Some(last) => {
+                let all = Scan::range(key, range_end);
+                let all = if order == SortOrder::Descend { all.reverse() } else { all };
+                all.after(last.as_encoded_bytes()).bounds()
+            }
+        };
         Ok(RangeRequest {
             key,
             range_end,

@@ -219,6 +219,30 @@ groups:
             Requests may still succeed, but work such as compaction, scrubs or scheduled jobs is not done.
             `sinew status` and the log of the instance show the reason.
 
+      - alert: SinewQueueTasksFailing
+        expr: >-
+          max by (job, queue) (sinew_queue_tasks{state="failed"} > 0 or sinew_queue_retrying_tasks > 0)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "tasks of the queue {{ $labels.queue }} have failed, or keep being retried"
+          description: >-
+            `sinew queue status QUEUE` shows the most frequent errors, and `sinew queue tasks QUEUE --state retrying`
+            the tasks. Failed tasks stay until they are retried or cancelled.
+
+      - alert: SinewQueueWithoutWorkers
+        expr: >-
+          max by (job, queue) (sinew_queue_workers == 0 and sinew_queue_oldest_age_seconds > 30)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the queue {{ $labels.queue }} has ready tasks, and no worker"
+          description: >-
+            Start a worker, or look at the log of one that has ended. `sinew queue list` shows the workers of all
+            queues.
+
       - alert: SinewLinkBroken
         expr: sinew_unreachable_members > 0 unless on (job) ALERTS{alertname="SinewMemberDown"}
         for: 3m

@@ -71,6 +71,10 @@ pub enum Finding<'a> {
     CopyBehind(&'a CopyProgress),
     /// A background duty of this member keeps failing, as this clause describes.
     DutyFailing(u64, &'a str),
+    /// Tasks of queues fail, as this clause describes.
+    TasksFailing(&'a str),
+    /// Ready tasks of queues have no worker, as this clause describes.
+    QueueUnserved(&'a str),
     /// A request has recently waited long for conflicting transactions.
     LongWait(&'a LongWait),
     /// The disks of these members are nearly full, but have not raised an alarm.
@@ -117,6 +121,8 @@ impl Finding<'_> {
             Self::CopyBehind(copy) if copy.archive.is_empty() => "SinewStandbyBehind",
             Self::CopyBehind(_) => "SinewBackupBehind",
             Self::DutyFailing(..) => "SinewDutyFailing",
+            Self::TasksFailing(_) => "SinewQueueTasksFailing",
+            Self::QueueUnserved(_) => "SinewQueueWithoutWorkers",
             Self::LongWait(_) => "SinewLongTransactionWaits",
             Self::DiskNearlyFull(_) => "SinewDiskNearlyFull",
             Self::QuotaNearlyUsed(_) => "SinewQuotaNearlyUsed",
@@ -160,6 +166,10 @@ impl<'a> Diagnosis<'a> {
         for node in nodes.clone() {
             found.extend(node.failing_duties.iter().map(|failure| Finding::DutyFailing(node.id, failure)));
         }
+        // For a moment after an election, two members may report them.
+        let reported = |clause: fn(&Node) -> &str| nodes.clone().map(clause).find(|clause| !clause.is_empty());
+        found.extend(reported(|node| &node.failing_queues).map(Finding::TasksFailing));
+        found.extend(reported(|node| &node.unserved_queues).map(Finding::QueueUnserved));
         let waits = nodes.filter_map(|node| node.long_wait.as_ref());
         found.extend(waits.max_by_key(|wait| wait.wait_ms).map(Finding::LongWait));
         found.extend(self.of_resources().into_iter().flatten());

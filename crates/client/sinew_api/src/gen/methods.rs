@@ -91,7 +91,11 @@ impl Method {
             Self::QueuesCancelTask => &Declaration { path: "/sinew.v1.Queues/CancelTask", service: "sinew.v1.Queues", name: "CancelTask", kind: Kind::Unary },
             Self::QueuesRetryTask => &Declaration { path: "/sinew.v1.Queues/RetryTask", service: "sinew.v1.Queues", name: "RetryTask", kind: Kind::Unary },
             Self::QueuesChangeTasks => &Declaration { path: "/sinew.v1.Queues/ChangeTasks", service: "sinew.v1.Queues", name: "ChangeTasks", kind: Kind::Unary },
+            Self::QueuesListTasks => &Declaration { path: "/sinew.v1.Queues/ListTasks", service: "sinew.v1.Queues", name: "ListTasks", kind: Kind::Unary },
             Self::QueuesListFailed => &Declaration { path: "/sinew.v1.Queues/ListFailed", service: "sinew.v1.Queues", name: "ListFailed", kind: Kind::Unary },
+            Self::QueuesSetSchedule => &Declaration { path: "/sinew.v1.Queues/SetSchedule", service: "sinew.v1.Queues", name: "SetSchedule", kind: Kind::Unary },
+            Self::QueuesRemoveSchedule => &Declaration { path: "/sinew.v1.Queues/RemoveSchedule", service: "sinew.v1.Queues", name: "RemoveSchedule", kind: Kind::Unary },
+            Self::QueuesListSchedules => &Declaration { path: "/sinew.v1.Queues/ListSchedules", service: "sinew.v1.Queues", name: "ListSchedules", kind: Kind::Unary },
             Self::ReplicationStatus => &Declaration { path: "/sinew.v1.Replication/Status", service: "sinew.v1.Replication", name: "Status", kind: Kind::Unary },
             Self::ReplicationReport => &Declaration { path: "/sinew.v1.Replication/Report", service: "sinew.v1.Replication", name: "Report", kind: Kind::Unary },
             Self::ReplicationForget => &Declaration { path: "/sinew.v1.Replication/Forget", service: "sinew.v1.Replication", name: "Forget", kind: Kind::Unary },
@@ -419,9 +423,25 @@ impl UnaryRequest for crate::sinew::v1::ChangeTasksRequest {
     const PATH: &'static str = Method::QueuesChangeTasks.declaration().path;
     type Response = crate::sinew::v1::ChangeTasksResponse;
 }
+impl UnaryRequest for crate::sinew::v1::ListTasksRequest {
+    const PATH: &'static str = Method::QueuesListTasks.declaration().path;
+    type Response = crate::sinew::v1::ListTasksResponse;
+}
 impl UnaryRequest for crate::sinew::v1::ListFailedRequest {
     const PATH: &'static str = Method::QueuesListFailed.declaration().path;
     type Response = crate::sinew::v1::ListFailedResponse;
+}
+impl UnaryRequest for crate::sinew::v1::SetScheduleRequest {
+    const PATH: &'static str = Method::QueuesSetSchedule.declaration().path;
+    type Response = crate::sinew::v1::QueueSchedule;
+}
+impl UnaryRequest for crate::sinew::v1::RemoveScheduleRequest {
+    const PATH: &'static str = Method::QueuesRemoveSchedule.declaration().path;
+    type Response = crate::sinew::v1::RemoveScheduleResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ListSchedulesRequest {
+    const PATH: &'static str = Method::QueuesListSchedules.declaration().path;
+    type Response = crate::sinew::v1::ListSchedulesResponse;
 }
 impl UnaryRequest for crate::sinew::v1::ReplicationStatusRequest {
     const PATH: &'static str = Method::ReplicationStatus.declaration().path;

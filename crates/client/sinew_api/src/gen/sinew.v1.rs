@@ -2389,6 +2389,9 @@ pub struct Hello {
     /// The worker is already stopping, as after `Draining`.
     #[prost(bool, tag = "5")]
     pub draining: bool,
+    /// Identifies the worker in the tasks of a queue, for example as `HOST:PID`. The first 80 bytes are kept.
+    #[prost(string, tag = "6")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Announces capacity for tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2435,6 +2438,9 @@ pub struct Failed {
     /// The error is permanent: do not retry.
     #[prost(bool, tag = "3")]
     pub r#final: bool,
+    /// In a queue, defers the task by this time instead, without using up an attempt. Release 0.6 ignores it.
+    #[prost(uint64, optional, tag = "4")]
+    pub later_ms: ::core::option::Option<u64>,
 }
 /// A message to a worker.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4272,6 +4278,12 @@ pub struct Node {
     /// The groups of which its replica is damaged, lacks its state, or is of unknown condition. 0 is group 0.
     #[prost(uint32, repeated, tag = "23")]
     pub unusable: ::prost::alloc::vec::Vec<u32>,
+    /// Only in Availability, and only for the leader: a clause about the queues whose tasks fail, or empty.
+    #[prost(string, tag = "24")]
+    pub failing_queues: ::prost::alloc::string::String,
+    /// The same about the queues whose ready tasks have no worker.
+    #[prost(string, tag = "25")]
+    pub unserved_queues: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {
@@ -6654,6 +6666,9 @@ pub mod partitions_server {
 /// Adds a task. It is the value of a put with `ignore_value` and the key `sinew-jobs/QUEUE:0/add/ID`, directly in the
 /// success branch of `KV.Txn` or `Commits.Commit`, or among the changes of `Done`. A server without queues rejects such
 /// a request as a whole. The response to this operation is that of a transaction, which has succeeded if the ID was new.
+///
+/// With a `key` or another `action`, the put has `change` in place of `add`, and needs cluster version 7. Such a request
+/// may have only one operation for the ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskAddition {
     /// The queue, which must exist.
@@ -6669,6 +6684,58 @@ pub struct TaskAddition {
     /// The task is due this long after the member has received the request, at most ten years.
     #[prost(uint64, tag = "4")]
     pub delay_ms: u64,
+    /// Tasks with the same key run one at a time. It has the limits of an ID, and needs a queue with one lane.
+    #[prost(string, tag = "5")]
+    pub key: ::prost::alloc::string::String,
+    /// What happens to a task that has the ID.
+    #[prost(enumeration = "task_addition::Action", tag = "6")]
+    pub action: i32,
+}
+/// Nested message and enum types in `TaskAddition`.
+pub mod task_addition {
+    /// What happens to a task that has the ID.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// It stays, and nothing is added.
+        Add = 0,
+        /// The new task takes its place. If it is running, that happens after the run.
+        Replace = 1,
+        /// It is cancelled unless it is committed, and its ID may be added again. Nothing is added.
+        Cancel = 2,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Add => "ACTION_ADD",
+                Self::Replace => "ACTION_REPLACE",
+                Self::Cancel => "ACTION_CANCEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_ADD" => Some(Self::Add),
+                "ACTION_REPLACE" => Some(Self::Replace),
+                "ACTION_CANCEL" => Some(Self::Cancel),
+                _ => None,
+            }
+        }
+    }
 }
 /// The settings of a queue. In a request, 0 keeps the current value, or takes the default for a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6691,6 +6758,10 @@ pub struct QueueSettings {
     /// The number of lanes to spread the tasks over, from 1 (the default) to 16. It can change only without tasks.
     #[prost(uint32, tag = "6")]
     pub lanes: u32,
+    /// How many tasks may run at a time, across all workers. 0, the default, means any number; a request without this
+    /// field keeps the current value. It needs cluster version 7, and a response of release 0.6 lacks it.
+    #[prost(uint32, optional, tag = "7")]
+    pub limit: ::core::option::Option<u32>,
 }
 /// Creates or configures a queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6732,7 +6803,7 @@ pub struct QueueBacklog {
     /// `open`, `paused`, `retrying` or `removing`.
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
-    /// Due, and waiting for a worker.
+    /// Due, and waiting for a worker, for its key, or for the run that it replaces.
     #[prost(uint64, tag = "3")]
     pub ready: u64,
     /// Not due yet, because of a delay or a backoff.
@@ -6747,6 +6818,12 @@ pub struct QueueBacklog {
     /// For how long the oldest ready task has been due, or 0.
     #[prost(uint64, tag = "7")]
     pub oldest_age_ms: u64,
+    /// Those of the delayed tasks that have used up an attempt, from cluster version 7 on.
+    #[prost(uint64, tag = "8")]
+    pub retrying: u64,
+    /// The connected workers, from cluster version 7 on.
+    #[prost(uint64, optional, tag = "9")]
+    pub workers: ::core::option::Option<u64>,
 }
 /// Requests a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6788,6 +6865,28 @@ pub struct QueueTask {
     /// The runs whose conditions did not hold.
     #[prost(uint32, tag = "8")]
     pub conflicts: u32,
+    /// It is delayed, and has used up an attempt.
+    #[prost(bool, tag = "9")]
+    pub retrying: bool,
+    /// The key that it shares with other tasks, if any.
+    #[prost(string, tag = "10")]
+    pub key: ::prost::alloc::string::String,
+    /// When it was added, in milliseconds since the Unix epoch. This and the next three fields are 0 or empty if they are
+    /// unknown, as before cluster version 7.
+    #[prost(uint64, tag = "11")]
+    pub added_unix_ms: u64,
+    /// When it is or was due, unless it has finished.
+    #[prost(uint64, tag = "12")]
+    pub due_unix_ms: u64,
+    /// When its current or last run began.
+    #[prost(uint64, tag = "13")]
+    pub started_unix_ms: u64,
+    /// The `Hello.name` of the worker of that run. If there are several workers, a new run shows it after two seconds.
+    #[prost(string, tag = "14")]
+    pub worker: ::prost::alloc::string::String,
+    /// It is running, and a replacement waits for the end of that run.
+    #[prost(bool, tag = "15")]
+    pub replaced: bool,
 }
 /// Names the task to cancel.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6831,6 +6930,9 @@ pub struct ChangeTasksRequest {
     /// From the previous response, or empty for the first page.
     #[prost(bytes = "bytes", tag = "3")]
     pub page_token: ::prost::bytes::Bytes,
+    /// Their state, as in `ListTasksRequest`. Tasks that have changed since the first page are left alone.
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `ChangeTasksRequest`.
 pub mod change_tasks_request {
@@ -6850,10 +6952,10 @@ pub mod change_tasks_request {
     pub enum Action {
         /// No action was specified.
         Unspecified = 0,
-        /// Cancel the failed tasks.
-        CancelFailed = 1,
-        /// Make the tasks ready that wait in a backoff, with all their attempts.
-        RetryNow = 2,
+        /// Cancel them. Without a state, that applies to the ready, delayed and failed tasks.
+        Cancel = 1,
+        /// Make them ready, with all their attempts.
+        Retry = 2,
     }
     impl Action {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -6863,16 +6965,16 @@ pub mod change_tasks_request {
         pub fn as_str_name(&self) -> &'static str {
             match self {
                 Self::Unspecified => "ACTION_UNSPECIFIED",
-                Self::CancelFailed => "ACTION_CANCEL_FAILED",
-                Self::RetryNow => "ACTION_RETRY_NOW",
+                Self::Cancel => "ACTION_CANCEL",
+                Self::Retry => "ACTION_RETRY",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
         pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
             match value {
                 "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
-                "ACTION_CANCEL_FAILED" => Some(Self::CancelFailed),
-                "ACTION_RETRY_NOW" => Some(Self::RetryNow),
+                "ACTION_CANCEL" => Some(Self::Cancel),
+                "ACTION_RETRY" => Some(Self::Retry),
                 _ => None,
             }
         }
@@ -6884,6 +6986,32 @@ pub struct ChangeTasksResponse {
     /// The number of tasks that this request has changed.
     #[prost(uint64, tag = "1")]
     pub changed: u64,
+    /// Empty after the last page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next_page_token: ::prost::bytes::Bytes,
+}
+/// Requests a page of tasks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTasksRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// A state of `QueueTask`, or `retrying`, or empty for all tasks.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// From the previous response, or empty for the first page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub page_token: ::prost::bytes::Bytes,
+    /// Reverses the order.
+    #[prost(bool, tag = "4")]
+    pub newest_first: bool,
+}
+/// A page of tasks. It may be empty although more follow. A task that changes meanwhile may be missing or repeated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTasksResponse {
+    /// Waiting tasks are in the order of their due times, and finished ones in that of their last runs.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<QueueTask>,
     /// Empty after the last page.
     #[prost(bytes = "bytes", tag = "2")]
     pub next_page_token: ::prost::bytes::Bytes,
@@ -6901,12 +7029,87 @@ pub struct ListFailedRequest {
 /// A page of failed tasks. It may be empty although more follow.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListFailedResponse {
-    /// Lane by lane, in the order of their last runs.
+    /// In the order of their last runs.
     #[prost(message, repeated, tag = "1")]
     pub tasks: ::prost::alloc::vec::Vec<QueueTask>,
     /// Empty after the last page.
     #[prost(bytes = "bytes", tag = "2")]
     pub next_page_token: ::prost::bytes::Bytes,
+}
+/// Defines a schedule of a queue. It needs cluster version 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetScheduleRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// Letters, digits, `.`, `_` and `-`. Its tasks have the ID `NAME-TIME`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// That of each task, of up to 64 KiB.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub payload: ::prost::bytes::Bytes,
+    /// A cron expression, unless there is an interval.
+    #[prost(string, tag = "4")]
+    pub cron: ::prost::alloc::string::String,
+    /// The time zone of the expression. The default is UTC.
+    #[prost(string, tag = "5")]
+    pub zone: ::prost::alloc::string::String,
+    /// An interval of whole seconds, unless there is an expression.
+    #[prost(uint64, tag = "6")]
+    pub every_ms: u64,
+}
+/// A schedule of a queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueSchedule {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its cron expression, or empty.
+    #[prost(string, tag = "2")]
+    pub cron: ::prost::alloc::string::String,
+    /// The time zone of the expression.
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// Its interval, or 0.
+    #[prost(uint64, tag = "4")]
+    pub every_ms: u64,
+    /// Its next time, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "5")]
+    pub next_unix_ms: u64,
+    /// The times that got no task, because the cluster was unavailable or the queue was full.
+    #[prost(uint64, tag = "6")]
+    pub skipped: u64,
+}
+/// Names the schedule to remove.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveScheduleRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// The name of the schedule.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The schedule does not exist.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveScheduleResponse {
+    /// Whether this request has removed it.
+    #[prost(bool, tag = "1")]
+    pub removed: bool,
+}
+/// Requests the schedules of a queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSchedulesRequest {
+    /// The queue.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+}
+/// The schedules of a queue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSchedulesResponse {
+    /// By name.
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<QueueSchedule>,
 }
 /// Generated client implementations.
 pub mod queues_client {
@@ -7114,7 +7317,7 @@ pub mod queues_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Queues", "RetryTask"));
             self.inner.unary(req, path, codec).await
         }
-        /// Cancels or retries a page of tasks. It may be repeated.
+        /// Cancels or retries a page of the tasks in one state. It may be repeated.
         pub async fn change_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeTasksRequest>,
@@ -7139,7 +7342,31 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("sinew.v1.Queues", "ChangeTasks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a page of the failed tasks.
+        /// Returns a page of the tasks in one state, or in any.
+        pub async fn list_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Queues/ListTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Queues", "ListTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like `ListTasks` for the failed tasks.
         pub async fn list_failed(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFailedRequest>,
@@ -7162,6 +7389,78 @@ pub mod queues_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("sinew.v1.Queues", "ListFailed"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates or changes a schedule, which adds a task at each of its times. It may be repeated.
+        pub async fn set_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetScheduleRequest>,
+        ) -> std::result::Result<tonic::Response<super::QueueSchedule>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Queues/SetSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Queues", "SetSchedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a schedule. Its tasks stay.
+        pub async fn remove_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Queues/RemoveSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Queues", "RemoveSchedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the schedules of a queue.
+        pub async fn list_schedules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Queues/ListSchedules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Queues", "ListSchedules"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -7214,7 +7513,7 @@ pub mod queues_server {
             tonic::Response<super::ChangeTaskResponse>,
             tonic::Status,
         >;
-        /// Cancels or retries a page of tasks. It may be repeated.
+        /// Cancels or retries a page of the tasks in one state. It may be repeated.
         async fn change_tasks(
             &self,
             request: tonic::Request<super::ChangeTasksRequest>,
@@ -7222,12 +7521,41 @@ pub mod queues_server {
             tonic::Response<super::ChangeTasksResponse>,
             tonic::Status,
         >;
-        /// Returns a page of the failed tasks.
+        /// Returns a page of the tasks in one state, or in any.
+        async fn list_tasks(
+            &self,
+            request: tonic::Request<super::ListTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        >;
+        /// Like `ListTasks` for the failed tasks.
         async fn list_failed(
             &self,
             request: tonic::Request<super::ListFailedRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListFailedResponse>,
+            tonic::Status,
+        >;
+        /// Creates or changes a schedule, which adds a task at each of its times. It may be repeated.
+        async fn set_schedule(
+            &self,
+            request: tonic::Request<super::SetScheduleRequest>,
+        ) -> std::result::Result<tonic::Response<super::QueueSchedule>, tonic::Status>;
+        /// Removes a schedule. Its tasks stay.
+        async fn remove_schedule(
+            &self,
+            request: tonic::Request<super::RemoveScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveScheduleResponse>,
+            tonic::Status,
+        >;
+        /// Returns the schedules of a queue.
+        async fn list_schedules(
+            &self,
+            request: tonic::Request<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
             tonic::Status,
         >;
     }
@@ -7569,6 +7897,49 @@ pub mod queues_server {
                     };
                     Box::pin(fut)
                 }
+                "/sinew.v1.Queues/ListTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTasksSvc<T: Queues>(pub Arc<T>);
+                    impl<T: Queues> tonic::server::UnaryService<super::ListTasksRequest>
+                    for ListTasksSvc<T> {
+                        type Response = super::ListTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/sinew.v1.Queues/ListFailed" => {
                     #[allow(non_camel_case_types)]
                     struct ListFailedSvc<T: Queues>(pub Arc<T>);
@@ -7597,6 +7968,141 @@ pub mod queues_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListFailedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Queues/SetSchedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetScheduleSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::SetScheduleRequest>
+                    for SetScheduleSvc<T> {
+                        type Response = super::QueueSchedule;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetScheduleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::set_schedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetScheduleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Queues/RemoveSchedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveScheduleSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::RemoveScheduleRequest>
+                    for RemoveScheduleSvc<T> {
+                        type Response = super::RemoveScheduleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveScheduleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::remove_schedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveScheduleSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Queues/ListSchedules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSchedulesSvc<T: Queues>(pub Arc<T>);
+                    impl<
+                        T: Queues,
+                    > tonic::server::UnaryService<super::ListSchedulesRequest>
+                    for ListSchedulesSvc<T> {
+                        type Response = super::ListSchedulesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSchedulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queues>::list_schedules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSchedulesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

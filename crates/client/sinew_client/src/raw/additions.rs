@@ -6,21 +6,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use api::etcdserverpb::PutRequest;
 use api::sinew::v1::TaskAddition;
+use api::sinew::v1::task_addition::Action;
 use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::requests::random;
 
 /// The explanation of `ServerError::ValueProvided` for an addition, and of a missing `Queues` service.
-pub const UNSUPPORTED: &str = "queues need Sinew 0.6 or later on every member: this server is etcd or an older release";
+pub const UNSUPPORTED: &str = "queues need Sinew 0.6 or later on every member, and 0.7 for listings and schedules: this server is etcd or an older release";
 
 /// The time in the last generated ID.
 static LAST_NS: Mutex<u64> = Mutex::new(0);
 
-/// The put that adds a task. It must be directly in the success branch of a transaction.
+/// The put that adds, replaces or cancels a task. It must be directly in the success branch of a transaction.
 pub fn put(addition: &TaskAddition) -> PutRequest {
+    // A member of 0.6 refuses the other key, whereas it would ignore these fields.
+    let kind = if addition.key.is_empty() && addition.action() == Action::Add { "add" } else { "change" };
     PutRequest {
-        key: format!("sinew-jobs/{}:0/add/{}", addition.queue, addition.id).into(),
+        key: format!("sinew-jobs/{}:0/{kind}/{}", addition.queue, addition.id).into(),
         value: addition.encode_to_vec().into(),
         ignore_value: true,
         ..Default::default()

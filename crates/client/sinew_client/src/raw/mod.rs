@@ -12,6 +12,7 @@
 //! - `lease`: renewals. `lock_queue`: locks and elections. `work_stream`: the workers of jobs.
 //! - `txn`: an open transaction, which has a `snapshot` and `writes`. `scan`: the pages of a list.
 //! - `records`: finds the outcome of a commit whose response was lost. `additions`: adds tasks to queues.
+//! - `queues`: the operations on a queue that take several calls.
 
 pub mod additions;
 mod connector;
@@ -24,6 +25,7 @@ pub mod follow;
 pub mod history;
 pub mod lease;
 pub mod lock_queue;
+pub mod queues;
 pub mod records;
 pub mod requests;
 mod retry;

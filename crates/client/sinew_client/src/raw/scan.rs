@@ -3,6 +3,7 @@
 use api::ErrorCode;
 use api::etcdserverpb::range_request::SortOrder;
 use api::etcdserverpb::{RangeRequest, RangeResponse};
+use bytes::Bytes;
 
 use super::CallError;
 use super::requests::{joined, owned, prefix_range};
@@ -47,6 +48,25 @@ impl Scan {
     /// Starts with the highest key, and descends.
     pub fn reverse(self) -> Self {
         Self { is_reverse: true, ..self }
+    }
+
+    /// Continues after this key, such as the last one of a page, in the order so far: call [`Scan::reverse`] first.
+    pub fn after(self, key: impl AsRef<[u8]>) -> Self {
+        let key = owned(key);
+        let span = match self.is_reverse {
+            false => self.span.after(&key),
+            true if self.span.ends_after(&key) => self.span.before(&key),
+            true => self.span,
+        };
+        Self { span, ..self }
+    }
+
+    /// The key and the range end of a request for its keys.
+    #[doc(hidden)]
+    pub fn bounds(self) -> (Bytes, Bytes) {
+        let Span { start, end } = self.span;
+        // An empty end would select the first key.
+        if end.is_empty() { (joined(&start, [0]), joined(&start, [0])) } else { (start, end) }
     }
 
     pub(super) const fn of(span: Span) -> Self {

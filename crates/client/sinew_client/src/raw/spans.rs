@@ -43,12 +43,17 @@ impl Span {
         Self { start: self.start.clone(), end: if self.start < *key { key.clone() } else { Bytes::new() } }
     }
 
+    /// The part above a key.
+    pub(super) fn after(&self, key: &Bytes) -> Self {
+        Self { start: self.start.clone().max(joined(key, [0])), end: self.end.clone() }
+    }
+
     /// The entries of a map whose keys are in the span.
     pub(super) fn select<'a, V>(&self, map: &'a BTreeMap<Bytes, V>) -> impl Iterator<Item = (&'a Bytes, &'a V)> {
         map.range(self.start.clone()..).take_while(move |(key, _)| self.ends_after(key))
     }
 
-    fn ends_after(&self, key: &[u8]) -> bool {
+    pub(super) fn ends_after(&self, key: &[u8]) -> bool {
         self.end == NO_END || *key < self.end[..]
     }
 }

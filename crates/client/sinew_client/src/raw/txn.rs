@@ -13,13 +13,13 @@ use api::sinew::v1::TaskAddition;
 use bytes::Bytes;
 use tonic::Code;
 
+use super::CallError;
 use super::records::{CommitError, Purpose, Record, Records, Store, refusal_code};
 use super::requests::{op, revision};
 use super::scan::Scan;
 use super::snapshot::{Fields, Pairs, Reads, Snapshot};
 use super::spans::{Span, Spans};
 use super::writes::{Writes, delete, deleted_span};
-use super::{CallError, additions};
 
 /// Every server accepts this many writes, also with the result of a task.
 const WRITES_ALWAYS_ACCEPTED: usize = 60;
@@ -166,7 +166,7 @@ impl<S: Store> Txn<S> {
 
     /// Adds a task to a queue when the transaction commits.
     pub(crate) fn add_task(&mut self, addition: &TaskAddition) {
-        self.writes.add_task(additions::put(addition), addition.payload.clone());
+        self.writes.add_task(addition.clone());
     }
 
     pub(crate) fn has_writes(&self) -> bool {

@@ -62,17 +62,25 @@ impl Outbox {
     }
 
     pub(super) fn flush(&mut self) {
-        let mut pending = std::mem::take(&mut self.pending);
-        while !pending.is_empty() {
-            let mut bytes = 0;
-            let fits = |request: &&pb::WorkRequest| {
-                bytes += request.encoded_len();
-                self.has_batches && bytes <= BATCH_BYTES_MAX
-            };
-            match pending.iter().take_while(fits).count() {
-                0 | 1 => self.send_request(pending.remove(0)),
-                count => self.send(Is::Batch(pb::WorkRequests { requests: pending.drain(..count).collect() })),
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for request in std::mem::take(&mut self.pending) {
+            let length = request.encoded_len();
+            if !self.has_batches || bytes + length > BATCH_BYTES_MAX {
+                self.send_all(std::mem::take(&mut batch));
+                bytes = 0;
             }
+            bytes += length;
+            batch.push(request);
+        }
+        self.send_all(batch);
+    }
+
+    fn send_all(&self, requests: Vec<pb::WorkRequest>) {
+        match <[pb::WorkRequest; 1]>::try_from(requests) {
+            Ok([only]) => self.send_request(only),
+            Err(requests) if requests.is_empty() => {}
+            Err(requests) => self.send(Is::Batch(pb::WorkRequests { requests })),
         }
     }
 

@@ -30,6 +30,15 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping worker waits for the server to acknowledge the tasks that it released.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The warning for [`Runner::on_waiting`].
+pub const WAITING: &str = "results wait for space in the store, and take the place of further tasks";
+
+/// The report of a run that defers its task. A member of 0.6 takes it for a failure.
+pub fn deferral(run: pb::Run, delay_ms: u64) -> RequestKind {
+    let error = "it was deferred, which uses up an attempt until all members run Sinew 0.7".to_owned();
+    RequestKind::Failed(pb::Failed { run: Some(run), error, r#final: false, later_ms: Some(delay_ms) })
+}
+
 /// Executes tasks. It sends one report for each run that it has started, even for one that is stopped.
 pub trait Runner {
     /// The state of a run, which is kept until its report is acknowledged.
@@ -90,15 +99,20 @@ pub struct Tally {
     pub lost: u64,
     /// Runs that did not count, because a key that they had read was changed.
     pub conflicts: u64,
+    /// Runs that have deferred their tasks.
+    pub deferred: u64,
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { committed, failed, lost, conflicts } = self;
+        let Self { committed, failed, lost, conflicts, deferred } = self;
         let (tasks, runs) = (if *committed == 1 { "task" } else { "tasks" }, if *failed == 1 { "run" } else { "runs" });
         write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")?;
         if *conflicts > 0 {
             write!(out, ", {conflicts} in conflict")?;
+        }
+        if *deferred > 0 {
+            write!(out, ", {deferred} deferred")?;
         }
         Ok(())
     }
@@ -405,8 +419,14 @@ impl<R: Runner> Worker<R> {
     fn greet(&mut self) -> mpsc::UnboundedReceiver<pb::WorkRequest> {
         let held = self.runs.keys().map(|&(task, token)| pb::Run { task, token }).collect();
         let draining = self.stopper.phase() != Phase::Working;
-        let hello =
-            pb::Hello { job: self.jobs.clone(), held, batches: true, shares_claims: self.shares_claims, draining };
+        let hello = pb::Hello {
+            job: self.jobs.clone(),
+            name: own_name(),
+            held,
+            batches: true,
+            shares_claims: self.shares_claims,
+            draining,
+        };
         let (mut outbox, requests) = Outbox::open(hello);
         for report in self.runs.values().filter_map(|running| running.report.clone()) {
             outbox.push(report);
@@ -460,7 +480,11 @@ impl<R: Runner> Worker<R> {
 
     fn on_report(&mut self, id: pb::Run, report: RequestKind) {
         let Some(running) = self.runs.get_mut(&(id.task, id.token)) else { return };
-        self.tally.failed += u64::from(matches!(report, RequestKind::Failed(_)));
+        match &report {
+            RequestKind::Failed(failed) if failed.later_ms.is_some() => self.tally.deferred += 1,
+            RequestKind::Failed(_) => self.tally.failed += 1,
+            _ => {}
+        }
         self.busy -= usize::from(running.report.replace(report.clone()).is_none());
         self.send(report);
     }
@@ -511,6 +535,11 @@ impl<R: Runner> Drop for Worker<R> {
     fn drop(&mut self) {
         self.stop_all(StopReason::Revoked);
     }
+}
+
+/// `HOST:PID`. It is only shown, so a host without a name is no reason to fail.
+fn own_name() -> String {
+    format!("{}:{}", hostname::get().unwrap_or_default().display(), std::process::id())
 }
 
 fn open(

@@ -6,8 +6,11 @@ use std::collections::BTreeMap;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp};
+use api::sinew::v1::TaskAddition;
+use api::sinew::v1::task_addition::Action;
 use bytes::Bytes;
 
+use super::additions;
 use super::records::done;
 use super::requests::op;
 use super::spans::{Span, Spans};
@@ -18,8 +21,8 @@ pub(super) struct Writes {
     pub(super) cleared: Spans,
     /// The values to write then; `None` deletes the key.
     pub(super) keys: BTreeMap<Bytes, Option<PutRequest>>,
-    /// The tasks to add, by the keys of their puts. Those keys are never stored, so reads and deletes ignore them.
-    additions: BTreeMap<(Bytes, Bytes), PutRequest>,
+    /// What happens to tasks, by their queues and IDs. Reads and deletes ignore them.
+    additions: BTreeMap<(String, String), Vec<TaskAddition>>,
     /// The records of the application's IDs, each with its lease. Reads and deletes ignore them too.
     pub(super) ids: BTreeMap<Bytes, i64>,
 }
@@ -46,10 +49,20 @@ impl Writes {
         self.keys.insert(put.key.clone(), Some(put));
     }
 
-    /// The first addition of an ID and payload wins, as it does between transactions. The server refuses two payloads
-    /// for one ID.
-    pub(super) fn add_task(&mut self, put: PutRequest, payload: Bytes) {
-        self.additions.entry((put.key.clone(), payload)).or_insert(put);
+    /// Combines the operations for one ID as if they were in successive transactions. Only additions with different
+    /// payloads remain apart, which the server refuses.
+    pub(super) fn add_task(&mut self, mut task: TaskAddition) {
+        let earlier = self.additions.entry((task.queue.clone(), task.id.clone())).or_default();
+        match (earlier.first().map(TaskAddition::action), task.action()) {
+            (Some(Action::Cancel), Action::Add) => {
+                task.set_action(Action::Replace);
+                earlier.clear();
+            }
+            (_, Action::Replace | Action::Cancel) => earlier.clear(),
+            (_, Action::Add) if earlier.iter().any(|other| other.payload == task.payload) => return,
+            (_, Action::Add) => {}
+        }
+        earlier.push(task);
     }
 
     pub(super) fn delete(&mut self, key: Bytes) {
@@ -72,7 +85,7 @@ impl Writes {
             Some(put) => op(Request::RequestPut(put.clone())),
             None => delete(key, &Bytes::new()),
         }));
-        operations.extend(self.additions.values().map(|put| op(Request::RequestPut(put.clone()))));
+        operations.extend(self.additions.values().flatten().map(|task| op(Request::RequestPut(additions::put(task)))));
         for (key, &lease) in &self.ids {
             let put = PutRequest { key: key.clone(), value: done().into(), lease, ..Default::default() };
             operations.push(op(Request::RequestPut(put)));

@@ -1,72 +1,136 @@
-//! Adds a task to a queue, as a part of any transaction.
+//! Adds, replaces or cancels a task of a queue, as a part of any transaction.
 //!
-//! Invariant: if the enclosing transaction commits, the queue has a task with the ID and the payload. An addition
-//! writes only the keys of that ID, so producers do not conflict.
+//! Invariant: a step writes only the keys of its ID, and compares those that it has assumed. If it was wrong, the store
+//! rejects the whole request, and the member repeats that with a corrected [`Step`]. So producers do not conflict.
 
 use bytes::Bytes;
-use mvcc::{CompareTarget, KeyValue, Op, Put, RangeRequest, Txn, TxnResult};
+use mvcc::{Compare, Op, Put, Txn};
 
-use super::definition::{self, DURATION_MS_MAX, Refusal};
-use crate::compact::{self, Compact};
-use crate::keys::{self, Group, ID_BYTES_MAX, LaneKeys, State};
-use crate::record::{JobRecord, Queued, TaskHistory};
-use crate::{task, txn};
+use super::definition::{self, DURATION_MS_MAX, Refusal, require_version_7};
+use super::new_task::NewTask;
+use super::status::TaskStatus;
+use crate::keys::{self, ID_BYTES_MAX, LaneKeys};
+use crate::layout::Layout;
+use crate::record::JobRecord;
+use crate::txn;
 
 /// Maximum size of a payload.
 pub const PAYLOAD_BYTES_MAX: usize = 1_000_000;
 
-/// A task to add.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// What a transaction does with one ID.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Addition {
-    /// While the queue keeps a task with this ID, nothing is added.
+    /// The ID of the task.
     pub id: String,
     /// The input for the worker.
     pub payload: Bytes,
     /// How long after its addition it is due.
     pub delay_ms: u64,
+    /// Tasks with the same key run one at a time.
+    pub key: Option<String>,
+    /// What happens to a task that has the ID.
+    pub action: Action,
 }
 
-/// The forms in which a cluster may store new tasks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Layout {
-    /// Only the general one, which members of 0.6 can read.
-    General,
-    /// Small tasks are [compact].
-    Compact,
+/// What happens to the task that has an ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Action {
+    /// It stays, and nothing is added.
+    #[default]
+    Add,
+    /// The new task takes its place, but not before a run has ended.
+    Replace,
+    /// It is cancelled unless it is committed, and nothing is added.
+    Cancel,
+}
+
+/// What a member knows about the task that has an ID.
+#[derive(Debug, Clone, Copy)]
+pub enum Known<'a> {
+    /// There is none, or it was not read.
+    Nothing,
+    /// It was read.
+    Task(&'a TaskStatus),
+    /// Other requests keep changing it, so a replacement is left to the reaper.
+    Contended(&'a TaskStatus),
+}
+
+impl Action {
+    const ALL: [Self; 3] = [Self::Add, Self::Replace, Self::Cancel];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Add => "add",
+            Self::Replace => "replace",
+            Self::Cancel => "cancel",
+        }
+    }
 }
 
 impl Addition {
-    /// The transaction to nest in the producer's. If the ID is taken, or the queue has been removed or has other lanes
-    /// since `record` was read, the store rejects the whole request with [`mvcc::Reject::KeyNotFound`]: see [`Step`].
+    /// The transaction to nest in the producer's, assuming that the ID is free.
     ///
     /// # Errors
     /// The task is invalid, or the job accepts none.
     pub fn step(&self, record: &JobRecord, layout: Layout, now_ms: u64) -> Result<Txn, Refusal> {
-        self.check()?;
-        definition::check(record)?;
-        let id = &self.id;
-        let index = keys::number_of(id);
-        let lane = record.lane_of(index);
-        let position = now_ms.saturating_add(self.delay_ms);
-        let state =
-            if self.delay_ms == 0 { State::Ready { priority: 0 } } else { State::Delayed { until_ms: position } };
-        let payload = self.payload.clone();
-        let success = if layout == Layout::Compact && payload.len() <= compact::BYTES_MAX {
-            let task = Compact { state: state.group(), position, payload, result: Bytes::new() };
-            vec![task.put(&lane, id), txn::put(lane.queued(state.group(), position, id), Bytes::new())]
-        } else {
-            let past = TaskHistory { queued: Some(Queued { id: id.clone(), position }), ..TaskHistory::default() };
-            [vec![txn::put(lane.payload(id), payload)], task::enter(&lane, index, &state, &past)].concat()
-        };
-        // A new queue of the same name is as good, if it has the same lanes.
-        let accepts = txn::has_value(lane.lane_count(), definition::lane_count(&record.job));
-        let compares = vec![accepts, txn::is_absent(lane.payload(id)), txn::is_absent(lane.compact(id))];
-        // A false compare cannot undo the enclosing transaction, but keeping the value of a missing key does.
-        let reject = Op::Put(Put { key: lane.absent(id), ignore_value: true, ..Put::default() });
-        Ok(Txn { compares, success, failure: vec![reject] })
+        self.step_for(Known::Nothing, record, layout, now_ms)
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    /// The transaction to nest in the producer's. If the task has changed, or the queue has been removed or has other
+    /// lanes since `record` was read, the store rejects the whole request with [`mvcc::Reject::KeyNotFound`].
+    ///
+    /// # Errors
+    /// The task is invalid, its ID is taken, or the job accepts none.
+    pub fn step_for(&self, known: Known<'_>, record: &JobRecord, layout: Layout, now_ms: u64) -> Result<Txn, Refusal> {
+        self.check(record, layout)?;
+        let id = &self.id;
+        let lane = record.lane_of(keys::number_of(id));
+        let new = NewTask {
+            added_ms: now_ms,
+            due_ms: now_ms.saturating_add(self.delay_ms),
+            key: self.key.clone(),
+            payload: self.payload.clone(),
+        };
+        let guarded = |compares, success| Txn { compares, success, failure: Vec::new() };
+        let deferred = || txn::always(vec![new.store_replacement(&lane, id)]);
+        let mut step = match (self.action, known) {
+            (Action::Cancel, Known::Nothing) => guarded(self.is_free(&lane), Vec::new()),
+            (Action::Cancel, Known::Task(task) | Known::Contended(task)) => task.cancel_freeing_id(),
+            (Action::Add | Action::Replace, Known::Nothing) => {
+                guarded(self.is_free(&lane), new.store(&lane, id, layout))
+            }
+            (Action::Replace, Known::Contended(_)) => deferred(),
+            (Action::Replace, Known::Task(task)) => task.restart(&new).unwrap_or_else(deferred),
+            (Action::Add, Known::Task(task) | Known::Contended(task)) => match task.restart(&new) {
+                Some(step) if task.past.frees_id => step,
+                _ if *task.newest_payload() == self.payload => return Ok(repeated(record, id)),
+                _ => return Err(taken(&record.name, id)),
+            },
+        };
+        // A new queue of the same name is as good, if it has the same lanes.
+        step.compares.insert(0, txn::has_value(lane.lane_count(), definition::lane_count(&record.job)));
+        // A false compare cannot undo the enclosing transaction, but keeping the value of a missing key does.
+        step.failure =
+            vec![Op::Put(Put { key: lane.absent(self.action.name(), id), ignore_value: true, ..Put::default() })];
+        Ok(step)
+    }
+
+    /// The oldest layout that has all that it uses.
+    #[must_use]
+    pub fn needs(&self) -> Layout {
+        if self.key.is_some() || self.action != Action::Add { Layout::Version7 } else { Layout::Version6 }
+    }
+
+    fn is_free(&self, lane: &LaneKeys) -> Vec<Compare> {
+        let mut keys = vec![lane.payload(&self.id), lane.compact(&self.id)];
+        // A replacement without a task would undo these. An addition just counts as the earlier of the two.
+        if self.action != Action::Add {
+            keys.push(lane.replacement(&self.id));
+        }
+        keys.into_iter().map(txn::is_absent).collect()
+    }
+
+    fn check(&self, record: &JobRecord, layout: Layout) -> Result<(), Refusal> {
         check_id(&self.id)?;
         if self.payload.len() > PAYLOAD_BYTES_MAX {
             return Err(Refusal::Invalid(format!(
@@ -77,76 +141,44 @@ impl Addition {
         if self.delay_ms > DURATION_MS_MAX {
             return Err(Refusal::Invalid(format!("a delay is at most ten years, not {} ms", self.delay_ms)));
         }
+        if self.key.as_ref().is_some_and(|key| !keys::is_id(key)) {
+            let reason = format!("the key of a task must have 1 to {ID_BYTES_MAX} bytes, and no control characters");
+            return Err(Refusal::Invalid(reason));
+        }
+        definition::check(record)?;
+        if self.needs() == Layout::Version7 {
+            require_version_7(layout, "a key, a replacement or a cancellation in a transaction")?;
+        }
+        if self.key.is_some() && !record.job.more_lanes.is_empty() {
+            let name = &record.name;
+            return Err(Refusal::Precondition(format!("tasks with keys need a queue with one lane, unlike {name:?}")));
+        }
         Ok(())
     }
 }
 
-/// An [`Addition::step`] within a request that the store has rejected. Comparing payloads only then keeps them out of
-/// the guards of all other additions.
+/// An [`Addition::step`] within a request.
 #[derive(Debug)]
 pub struct Step<'a> {
     txn: &'a mut Txn,
     lane: LaneKeys,
-    id: String,
-}
-
-/// What a [`Step`] has met.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Obstacle {
-    /// The task exists already. The step now does nothing, so that the request can be sent again.
-    SameTask,
-    /// Its ID belongs to a task with another payload.
-    OtherTask(Refusal),
-    /// The queue has been removed, or has other lanes: see [`Step::rebuild`].
-    OtherQueue,
+    action: Action,
+    /// The ID of its task.
+    pub id: String,
 }
 
 impl<'a> Step<'a> {
-    /// The additions among these operations, at any depth.
+    /// The steps among these operations, at any depth.
     pub fn all(ops: &'a mut [Op]) -> Vec<Self> {
         let mut steps = Vec::new();
         for op in ops {
             let Op::Txn(txn) = op else { continue };
-            let rejected = match &txn.failure[..] {
-                [Op::Put(put)] if put.ignore_value => LaneKeys::read_absent(&put.key),
-                _ => None,
-            };
-            match rejected {
-                Some((lane, id)) => steps.push(Self { txn, lane, id }),
+            match request_of(txn) {
+                Some((lane, action, id)) => steps.push(Self { txn, lane, action, id }),
                 None => steps.extend(Self::all(&mut txn.success)),
             }
         }
         steps
-    }
-
-    /// Reads what the step depends on. A payload in the general form is only compared, because it may be large.
-    #[must_use]
-    pub fn request(&self) -> Txn {
-        let Self { lane, id, .. } = self;
-        let general = Op::Range(RangeRequest { key: lane.payload(id), keys_only: true, ..RangeRequest::default() });
-        Txn {
-            compares: vec![txn::has_value(lane.payload(id), self.payload())],
-            success: vec![txn::get(lane.lane_count())],
-            failure: vec![txn::get(lane.lane_count()), general, txn::get(lane.compact(id))],
-        }
-    }
-
-    /// Takes the response to [`Self::request`].
-    pub fn on_response(&mut self, result: &TxnResult) -> Option<Obstacle> {
-        let mut found = task::ranges(result);
-        let lanes = found.next().flatten().map(|kv| CompareTarget::Value(kv.value.clone()));
-        if lanes.as_ref() != self.txn.compares.first().map(|accepts| &accepts.target) {
-            return Some(Obstacle::OtherQueue);
-        }
-        if !result.succeeded {
-            let stored = found.flatten().last()?;
-            let is_compact = stored.key == self.lane.compact(&self.id);
-            if !is_compact || !Compact::read(stored).is_ok_and(|task| task.payload == self.payload()) {
-                return Some(Obstacle::OtherTask(taken(self.lane.job(), &self.id)));
-            }
-        }
-        *self.txn = nothing(&self.lane, &self.id);
-        Some(Obstacle::SameTask)
     }
 
     /// The name of its queue.
@@ -155,26 +187,44 @@ impl<'a> Step<'a> {
         self.lane.job()
     }
 
-    /// Adds the same task, due at the same time, to the queue as it is now.
+    /// Does the same, with the same due time, to the queue and the task as they are now. Returns whether that differs.
     ///
     /// # Errors
-    /// The job of that name accepts no task.
-    pub fn rebuild(self, record: &JobRecord, layout: Layout) -> Result<(), Refusal> {
-        let state = |op: &Op| if let Op::Put(put) = op { self.lane.read_queued(&put.key) } else { None };
-        let (group, due_ms, _) = self.txn.success.iter().find_map(state).unwrap_or((Group::Ready, 0, String::new()));
-        let delay_ms = u64::from(group == Group::Delayed);
-        let addition = Addition { payload: self.payload(), id: self.id, delay_ms };
-        *self.txn = addition.step(record, layout, due_ms.saturating_sub(delay_ms))?;
-        Ok(())
+    /// The ID is taken, or the job of that name accepts no task.
+    pub fn correct(self, known: Known<'_>, record: &JobRecord, layout: Layout) -> Result<bool, Refusal> {
+        let task = if self.action == Action::Cancel {
+            None
+        } else {
+            NewTask::stored_by(&self.lane, &self.id, &self.txn.success)
+        };
+        let NewTask { added_ms, due_ms, key, payload } = task.unwrap_or_default();
+        let addition = Addition { id: self.id, payload, delay_ms: due_ms - added_ms, key, action: self.action };
+        let corrected = addition.step_for(known, record, layout, added_ms)?;
+        // A cancellation records the revision of its read, which always differs.
+        let is_other = corrected.compares != self.txn.compares;
+        *self.txn = corrected;
+        Ok(is_other)
     }
+}
 
-    fn payload(&self) -> Bytes {
-        let Some(Op::Put(Put { key, value, .. })) = self.txn.success.first() else { return Bytes::new() };
-        if *key == self.lane.payload(&self.id) {
-            return value.clone();
+/// Lets a run commit whose changes cancel its own task, by cancelling only what would replace it.
+pub(crate) fn spare_own_task(ops: &mut [Op], lane: &LaneKeys, id: &str) {
+    for step in Step::all(ops) {
+        if step.action == Action::Cancel && step.lane == *lane && step.id == id {
+            *step.txn = txn::always(vec![txn::delete(lane.replacement(id))]);
         }
-        Compact::read(&KeyValue { value: value.clone(), ..KeyValue::default() }).map_or_default(|task| task.payload)
     }
+}
+
+/// Whether a step may change a task that exists. Which keys it writes then depends on the state of that task.
+pub(crate) fn may_change_task(step: &Txn) -> bool {
+    request_of(step).is_some_and(|(_, action, _)| action != Action::Add)
+}
+
+fn request_of(step: &Txn) -> Option<(LaneKeys, Action, String)> {
+    let [Op::Put(Put { key, ignore_value: true, .. })] = &step.failure[..] else { return None };
+    let (lane, name, id) = LaneKeys::read_absent(key)?;
+    Some((lane, Action::ALL.into_iter().find(|action| action.name() == name)?, id.to_owned()))
 }
 
 /// Whether a client's put stands for an addition. As a put, it would be invalid.
@@ -183,15 +233,11 @@ pub fn is_addition(put: &Put) -> bool {
     put.ignore_value && !put.value.is_empty() && put.key.starts_with(keys::ROOT.as_bytes())
 }
 
-/// Replaces a further addition of the same task in one request.
+/// The step for a task that exists already. It writes nothing, and does not succeed.
 #[must_use]
 pub fn repeated(record: &JobRecord, id: &str) -> Txn {
-    nothing(&record.lane_of(keys::number_of(id)), id)
-}
-
-/// Writes nothing, and does not succeed.
-fn nothing(lane: &LaneKeys, id: &str) -> Txn {
-    Txn { compares: vec![txn::exists(lane.absent(id))], ..Txn::default() }
+    let absent = record.lane_of(keys::number_of(id)).absent(Action::Add.name(), id);
+    Txn { compares: vec![txn::exists(absent)], ..Txn::default() }
 }
 
 /// The refusal of a payload for an ID that has another.

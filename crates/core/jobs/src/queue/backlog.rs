@@ -7,7 +7,7 @@ use base::Revision;
 use bytes::Bytes;
 use mvcc::{Op, RangeRequest, RangeResult, Txn, TxnResult};
 
-use super::shared_claim;
+use super::{shared_claim, workers};
 use crate::keys::{Group, LaneKeys};
 use crate::query::Query;
 use crate::record::JobRecord;
@@ -20,16 +20,28 @@ const CHECKED_MAX: usize = batch::GROUPED_MAX;
 /// The tasks of a queue that need workers or an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
-    /// Due, and waiting for a worker.
+    /// Due, and waiting for a worker, for its key, or for the run that it replaces.
     pub ready: u64,
     /// Not due yet.
     pub delayed: u64,
+    /// Those of them that have used up an attempt.
+    pub retrying: u64,
     /// Held by a worker.
     pub running: u64,
     /// Failed permanently.
     pub failed: u64,
     /// For how long the oldest ready task has been due.
     pub oldest_age_ms: u64,
+    /// The workers that are connected. They are listed only from version 7 on.
+    pub workers: u64,
+}
+
+impl Backlog {
+    /// The tasks that count towards the capacity.
+    #[must_use]
+    pub const fn waiting(&self) -> u64 {
+        self.ready + self.delayed + self.failed
+    }
 }
 
 /// Reads a [`Backlog`].
@@ -53,7 +65,7 @@ impl Count {
         Self { lanes, now_ms, counts_runs: true, backlog: Backlog::default(), revision: None, unchecked: Vec::new() }
     }
 
-    /// Takes only one request, and leaves [`Backlog::running`] at 0.
+    /// Takes only one request, and leaves [`Backlog::running`], [`Backlog::retrying`] and [`Backlog::workers`] at 0.
     #[must_use]
     pub fn without_runs(self) -> Self {
         Self { counts_runs: false, ..self }
@@ -65,12 +77,17 @@ impl Count {
         let future = lane.queued(Group::Delayed, self.now_ms.saturating_add(1), "");
         let mut reads = vec![
             whole(Group::Ready),
+            whole(Group::Blocked),
+            first(lane.replacement(""), txn::end_of(&lane.replacement(""))),
             first(lane.group(Group::Delayed), future.clone()),
             first(future, txn::end_of(&lane.group(Group::Delayed))),
             whole(Group::Failed),
         ];
         if self.counts_runs {
-            reads.extend([whole(Group::Running), Op::Range(txn::first_of(lane.shared_claims(), 0))]);
+            let retrying = lane.retrying(self.now_ms.saturating_add(1), "");
+            reads.push(first(retrying, txn::end_of(&lane.all_retrying())));
+            reads.push(whole(Group::Running));
+            reads.extend([workers::read(lane), txn::first_of(lane.shared_claims(), 0)].map(Op::Range));
         }
         txn::always(reads)
     }
@@ -78,14 +95,16 @@ impl Count {
     fn read_lane(&mut self, number: usize, result: TxnResult) {
         let backlog = &mut self.backlog;
         let mut ranges = txn::ranges(result);
-        for ready in ranges.by_ref().take(2) {
+        for ready in ranges.by_ref().take(4) {
             backlog.ready += ready.count.unsigned_abs();
             backlog.oldest_age_ms = backlog.oldest_age_ms.max(age_ms(&self.lanes[number], &ready, self.now_ms));
         }
         let mut count = || ranges.next().map_or(0, |range| range.count.unsigned_abs());
         backlog.delayed += count();
         backlog.failed += count();
+        backlog.retrying += count();
         backlog.running += count();
+        backlog.workers += ranges.next().map_or(0, |lists| workers::count(&lists.kvs));
         // The reaper reports a malformed claim.
         let claims = ranges.flat_map(|claims| claims.kvs).filter_map(|kv| shared_claim::read(&kv).ok());
         self.unchecked.extend(claims.flatten().map(|run| (number, run)));

@@ -1,14 +1,16 @@
-//! Cancels all failed tasks of a queue, or retries all that wait in a backoff, one page at a time.
+//! Cancels or retries all tasks of a queue that are in one state, one page at a time.
 //!
-//! Invariant: each task is changed by a guarded step of its own, so a page may be repeated.
+//! Invariant: each task is changed by a guarded step of its own, so a page may be repeated. Tasks that have changed
+//! since the first page are left alone, or those that keep failing would be retried without end.
 
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{Op, Txn, TxnResult};
 
 use super::definition::Refusal;
+use super::listing::{Selection, Span};
 use super::status;
-use crate::keys::{Group, LaneKeys};
+use crate::keys::LaneKeys;
 use crate::record::JobRecord;
 use crate::task::IdleTask;
 use crate::txn;
@@ -16,23 +18,26 @@ use crate::txn;
 /// The tasks that one page reads. Each may have a traceback.
 const PAGE_TASKS: usize = 512;
 
-/// What happens to which tasks.
+/// What happens to the tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Failed tasks are cancelled.
-    CancelFailed,
-    /// Tasks that are delayed after a failed run become ready, with all their attempts.
-    RetryNow,
+    /// They are cancelled.
+    Cancel,
+    /// They become ready, with all their attempts.
+    Retry,
 }
 
 /// One page of a [`Change`].
 #[derive(Debug)]
 pub struct Page {
     change: Change,
+    selection: Selection,
     lane: LaneKeys,
-    from: Bytes,
-    /// The token of the next lane, or empty.
-    next_lane: Bytes,
+    span: Span,
+    /// Where the next span begins, if there is one.
+    next_span: Option<Bytes>,
+    /// The revision of the first page, unless this is it.
+    horizon: Option<Revision>,
 }
 
 /// The steps of a page.
@@ -42,59 +47,83 @@ pub struct Steps {
     change: Change,
     tasks: Vec<IdleTask>,
     read_at: Revision,
-    /// Empty after the last page.
+    /// The horizon and the next key, or empty after the last page.
     pub next_token: Bytes,
 }
 
 impl Change {
-    const fn group(self) -> Group {
-        match self {
-            Self::CancelFailed => Group::Failed,
-            Self::RetryNow => Group::Delayed,
+    /// The states whose keys are read.
+    fn states(self, selection: Selection) -> Result<Vec<Selection>, Refusal> {
+        use Selection::{All, Cancelled, Committed, Delayed, Failed, Ready, Retrying, Running};
+        let refuse = |reason: &str| Err(Refusal::Invalid(reason.to_owned()));
+        match (self, selection) {
+            (Self::Cancel, All) => Ok(vec![Ready, Delayed, Failed]),
+            // The marks of retries have no history.
+            (_, Retrying) => Ok(vec![Delayed]),
+            (_, Delayed | Failed) | (Self::Cancel, Ready) | (Self::Retry, Cancelled) => Ok(vec![selection]),
+            (Self::Cancel, Running | Committed | Cancelled) => {
+                refuse("only ready, delayed, retrying or failed tasks can be cancelled together")
+            }
+            (Self::Retry, All | Ready | Running | Committed) => {
+                refuse("only delayed, retrying, failed or cancelled tasks can be retried: name one of these states")
+            }
         }
     }
 }
 
-/// The lane and the key at which a listing of the tasks in `group` continues, and the token of the next lane. A token
-/// is a key, or empty for the first page.
-///
-/// # Errors
-/// The token is from another listing.
-pub fn resume(record: &JobRecord, group: Group, token: Bytes) -> Result<(LaneKeys, Bytes, Bytes), Refusal> {
-    let mut lanes = record.lane_keys().into_iter();
-    let lane = lanes.find(|lane| token.is_empty() || token.starts_with(&lane.group(group)));
-    let lane = lane.ok_or(Refusal::Invalid("the page token is not from this queue: start without one".to_owned()))?;
-    let from = if token.is_empty() { lane.group(group) } else { token };
-    Ok((lane, from, lanes.next().map_or_default(|next| next.group(group))))
-}
-
 impl Page {
-    /// The page that begins at `token`.
+    /// The page that begins at `token`, or the first one if that is empty.
     ///
     /// # Errors
-    /// The token is from another listing.
-    pub fn new(record: &JobRecord, change: Change, token: Bytes) -> Result<Self, Refusal> {
-        let (lane, from, next_lane) = resume(record, change.group(), token)?;
-        Ok(Self { change, lane, from, next_lane })
+    /// Tasks in that state cannot be changed in this way, or the token is from another request.
+    pub fn new(
+        record: &JobRecord,
+        change: Change,
+        selection: Selection,
+        token: &Bytes,
+        now_ms: u64,
+    ) -> Result<Self, Refusal> {
+        let states = change.states(selection)?;
+        let mut spans: Vec<(LaneKeys, Span)> = Vec::new();
+        for lane in record.lane_keys() {
+            for span in states.iter().flat_map(|state| state.spans(&lane, now_ms)) {
+                match spans.last_mut() {
+                    // A token must identify its span, whatever the time is.
+                    Some((_, last)) if last.prefix == span.prefix => last.end = span.end,
+                    _ => spans.push((lane.clone(), span)),
+                }
+            }
+        }
+        let resumed = token.split_first_chunk().map(|(horizon, key)| (Revision(i64::from_be_bytes(*horizon)), key));
+        let mut spans = spans.into_iter();
+        let found =
+            spans.find(|(_, span)| token.is_empty() || resumed.is_some_and(|(_, key)| key.starts_with(&span.prefix)));
+        let (lane, mut span) =
+            found.ok_or(Refusal::Invalid("the page token is not from this queue: start without one".to_owned()))?;
+        if let Some((_, key)) = resumed {
+            span.from = token.slice_ref(key);
+        }
+        let next_span = spans.next().map(|(_, span)| span.from);
+        Ok(Self { change, selection, lane, span, next_span, horizon: resumed.map(|(horizon, _)| horizon) })
     }
 
     /// Reads its tasks.
     #[must_use]
     pub fn request(&self) -> Txn {
-        let end = txn::end_of(&self.lane.group(self.change.group()));
-        txn::always(vec![Op::Range(txn::uncounted(self.from.clone(), end, PAGE_TASKS + 1))])
+        txn::always(vec![Op::Range(txn::uncounted(self.span.from.clone(), self.span.end.clone(), PAGE_TASKS + 1))])
     }
 
     /// Takes the response to [`Self::request`].
     #[must_use]
     pub fn read(self, read_at: Revision, result: TxnResult) -> Steps {
-        let Self { change, lane, next_lane, .. } = self;
+        let Self { change, selection, lane, next_span, horizon, .. } = self;
+        let horizon = horizon.unwrap_or(read_at);
         let found = txn::ranges(result).next().unwrap_or_default().kvs;
-        let next_token = found.get(PAGE_TASKS).map_or(next_lane, |kv| kv.key.clone());
+        let next_key = found.get(PAGE_TASKS).map(|kv| kv.key.clone()).or(next_span);
+        let next_token = next_key.map_or_default(|key| [&horizon.0.to_be_bytes(), &key[..]].concat().into());
         let mut tasks: Vec<_> =
             found.iter().take(PAGE_TASKS).filter_map(|kv| IdleTask::read_queued(&lane, kv)).collect();
-        // The other delayed tasks wait because their producers wanted that.
-        tasks.retain(|idle| change == Change::CancelFailed || idle.past.tries() > 0);
+        tasks.retain(|idle| idle.changed <= horizon && (selection != Selection::Retrying || idle.past.tries() > 0));
         Steps { lane, change, tasks, read_at, next_token }
     }
 }
@@ -104,8 +133,8 @@ impl Steps {
     #[must_use]
     pub fn parts(&self, now_ms: u64) -> Vec<Txn> {
         let part = |idle| match self.change {
-            Change::CancelFailed => status::cancel(&self.lane, idle, self.read_at),
-            Change::RetryNow => status::retry(&self.lane, idle, now_ms),
+            Change::Cancel => status::cancel(&self.lane, idle, self.read_at),
+            Change::Retry => status::retry(&self.lane, idle, now_ms),
         };
         self.tasks.iter().map(part).collect()
     }

@@ -5,14 +5,14 @@
 use bytes::Bytes;
 use mvcc::{Op, OpResult, Txn, TxnResult};
 
-use super::addition::Layout;
 use crate::keys::{self, LaneKeys};
 use crate::lanes::{self, LANES_MAX};
+use crate::layout::Layout;
 use crate::record::{Job, JobRecord, JobState, Lane, QUEUE_TASKS, Rules};
 use crate::{job, txn};
 
 /// The longest delay, backoff, timeout or retention: ten years.
-pub(super) const DURATION_MS_MAX: u64 = 3653 * DAY_MS;
+pub const DURATION_MS_MAX: u64 = 3653 * DAY_MS;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// With their backoff, they last about two days, which leaves time to repair an outage or a bug.
 const DEFAULT_TRIES: u32 = 25;
@@ -54,15 +54,17 @@ pub struct Settings {
     pub capacity: u64,
     /// The number of lanes.
     pub lanes: u32,
+    /// How many tasks may run at a time, or 0 for any number. Here `None` keeps the current value.
+    pub limit: Option<u32>,
 }
 
 impl Settings {
     /// The current settings of a queue.
     #[must_use]
     pub fn of(job: &Job) -> Self {
-        let Rules { tries, pause_ms, timeout_ms, keep_ms, .. } = job.rules;
+        let Rules { tries, pause_ms, timeout_ms, keep_ms, limit, .. } = job.rules;
         let lanes = u32::try_from(job.more_lanes.len() + 1).unwrap_or(u32::MAX);
-        Self { tries, pause_ms, timeout_ms, keep_ms, capacity: job.capacity, lanes }
+        Self { tries, pause_ms, timeout_ms, keep_ms, capacity: job.capacity, lanes, limit: Some(limit.unwrap_or(0)) }
     }
 
     fn check(&self) -> Result<(), String> {
@@ -81,7 +83,14 @@ impl Settings {
         maybe_set(&mut job.rules.timeout_ms, self.timeout_ms);
         maybe_set(&mut job.rules.keep_ms, self.keep_ms);
         maybe_set(&mut job.capacity, self.capacity);
+        if let Some(limit) = self.limit {
+            job.rules.limit = (limit > 0).then_some(limit);
+        }
         job.rules.check().map_err(Refusal::Invalid)?;
+        let lanes = if self.lanes == 0 { Self::of(&job).lanes } else { self.lanes };
+        if let Some(limit) = job.rules.limit.filter(|limit| *limit < lanes) {
+            return Err(Refusal::Invalid(format!("{lanes} lanes need a limit of at least {lanes}, not {limit}")));
+        }
         Ok(job)
     }
 }
@@ -100,14 +109,19 @@ pub fn open(
 ) -> Result<Option<Txn>, Refusal> {
     keys::check_name(name).map_err(Refusal::Invalid)?;
     settings.check().map_err(Refusal::Invalid)?;
+    if settings.limit.is_some_and(|limit| limit > 0) {
+        require_version_7(layout, "the limit of a queue")?;
+    }
     let Some(record) = found else { return create(name, settings, now_ms).map(Some) };
     check(record)?;
     let changed = settings.applied_to(record.job.clone())?;
     if settings.lanes == 0 || settings.lanes == Settings::of(&record.job).lanes {
-        return Ok((changed != record.job).then(|| job::change(record, &changed, Vec::new())));
+        let has_other_limit = changed.rules.limit != record.job.rules.limit;
+        let ops = if has_other_limit { admit_tasks(&changed, &record.lane_keys()) } else { Vec::new() };
+        return Ok((changed != record.job).then(|| job::change(record, &changed, ops)));
     }
     // The pools of 0.6 would not notice the change.
-    if layout == Layout::General {
+    if layout == Layout::Version6 {
         return Err(fixed_lanes(record, "until the cluster version is 7"));
     }
     Ok(Some(change_lanes(record, changed, settings.lanes)))
@@ -137,7 +151,8 @@ fn change_lanes(record: &JobRecord, mut job: Job, count: u32) -> Txn {
     let mut ops = admit_tasks(&new.job, &new.lane_keys());
     ops.extend(old.iter().skip(count as usize).map(|lane| txn::delete_prefix(lane.all())));
     let Txn { compares, success, .. } = job::change(record, &new.job, ops);
-    let is_empty = old.iter().flat_map(|lane| [lane.payload(""), lane.compact("")]).map(txn::is_empty).collect();
+    let tasks = old.iter().flat_map(|lane| [lane.payload(""), lane.compact(""), lane.replacement("")]);
+    let is_empty = tasks.map(txn::is_empty).collect();
     Txn {
         compares,
         success: vec![Op::Txn(Txn { compares: is_empty, success, failure: Vec::new() })],
@@ -158,6 +173,17 @@ pub fn check(record: &JobRecord) -> Result<(), Refusal> {
         return Err(Refusal::Precondition(format!("the queue {name:?} is being removed: create it again afterwards")));
     }
     Ok(())
+}
+
+/// Checks that all members know a feature.
+///
+/// # Errors
+/// The cluster version is 6.
+pub fn require_version_7(layout: Layout, feature: &str) -> Result<(), Refusal> {
+    if layout == Layout::Version7 {
+        return Ok(());
+    }
+    Err(Refusal::Precondition(format!("{feature} needs cluster version 7: complete the upgrade of all members")))
 }
 
 /// The value of [`LaneKeys::lane_count`].
@@ -192,7 +218,7 @@ fn lanes_of(name: &str, count: u32) -> Vec<Lane> {
 fn admit_tasks(queue: &Job, lanes: &[LaneKeys]) -> Vec<Op> {
     let mut ops: Vec<_> = lanes.iter().map(|lane| txn::put(lane.lane_count(), lane_count(queue))).collect();
     if queue.state == JobState::Open {
-        ops.extend(lanes.iter().map(|lane| txn::put(lane.open(), Bytes::new())));
+        ops.extend(lanes.iter().map(|lane| txn::put(lane.open(), queue.open_value())));
     }
     ops
 }

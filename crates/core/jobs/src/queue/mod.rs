@@ -7,22 +7,32 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`definition`] | creates a queue, and changes its settings |
-//! | [`addition`] | adds a task |
-//! | `shared_claim` | that path, for [compact](crate::compact) tasks |
-//! | `window` | which task is claimed next |
+//! | [`addition`], `new_task` | adds, replaces or cancels a task in a transaction |
+//! | [`replacements`] | finds the tasks that were replaced while they ran |
+//! | [`periodic`] | adds tasks at planned times |
+//! | `shared_claim` | the shorter path, for [compact](crate::compact) tasks |
+//! | `window`, `lines` | which task is claimed next; the same among those with keys |
 //! | [`status`] | finds, cancels or retries one task |
-//! | [`bulk`] | cancels or retries many |
-//! | [`backlog`] | counts the tasks |
+//! | [`listing`], [`bulk`] | lists tasks by state; cancels or retries them |
+//! | [`backlog`], [`attention`] | counts the tasks; when they need the owner |
+//! | [`workers`] | which workers are connected, and what they run |
 //! | [`expiry`] | deletes committed and cancelled tasks |
 
 pub mod addition;
+pub mod attention;
 pub mod backlog;
 pub mod bulk;
 pub mod definition;
 pub mod expiry;
+mod lines;
+pub mod listing;
+mod new_task;
+pub mod periodic;
+pub mod replacements;
 pub(crate) mod shared_claim;
 pub mod status;
 pub(crate) mod window;
+pub mod workers;
 
 #[cfg(test)]
 mod tests;

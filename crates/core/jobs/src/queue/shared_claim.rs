@@ -73,16 +73,16 @@ impl SharedClaim {
         step
     }
 
-    /// Retries a claim that may already have been applied.
+    /// Retries a claim that may already have been applied. A queue with a limit has no shared claims.
     pub(crate) fn step_again(&self, lane: &LaneKeys) -> Txn {
         let mut step = self.step(lane);
-        step.compares.extend(task::may_claim(lane, &self.holder.session));
+        step.compares.extend(task::may_claim(lane, &self.holder.session, &Bytes::new()));
         step.failure = std::iter::once(txn::get(self.key.clone())).chain(self.read_tasks(lane)).collect();
         step
     }
 
-    /// The runs that the claim has started, each with its payload.
-    pub(crate) fn runs(&self, revision: Revision, result: &TxnResult) -> Vec<(Run, Result<Bytes, Damaged>)> {
+    /// The runs that the claim has started, each with its task.
+    pub(crate) fn runs(&self, revision: Revision, result: &TxnResult) -> Vec<(Run, Result<Compact, Damaged>)> {
         let mut found = task::ranges(result);
         let token = if result.succeeded { Some(revision) } else { found.next().flatten().map(|kv| kv.create_revision) };
         let Some(token) = token else { return Vec::new() };
@@ -92,7 +92,7 @@ impl SharedClaim {
             let added = if changed < token { changed } else { idle.changed };
             let run = run(token, added, Holder { past: idle.past.clone(), ..self.holder.clone() });
             let stored = stored.filter(|_| changed == idle.changed).ok_or_else(|| task::missing(idle));
-            (run, stored.and_then(Compact::read).map(|task| task.payload))
+            (run, stored.and_then(Compact::read))
         };
         self.tasks.iter().zip(found).map(started).collect()
     }
@@ -119,7 +119,8 @@ pub(crate) fn read(kv: &KeyValue) -> Result<Vec<Run>, Damaged> {
 }
 
 /// A run of a shared claim, without its payload.
-pub(crate) fn run(token: Revision, added: Revision, holder: Holder) -> Run {
+pub(crate) fn run(token: Revision, added: Revision, mut holder: Holder) -> Run {
+    holder.past.started_ms = holder.since_ms;
     let index = keys::number_of(holder.past.id().unwrap_or_default());
     Run { index, token, claim: Claim::Shared { added }, changed: Revision(0), holder, task: crate::Task::default() }
 }
@@ -131,8 +132,16 @@ pub(crate) fn commit(lane: &LaneKeys, run: &Run, result: &Bytes, changes: &Chang
     if result.len() > compact::BYTES_MAX || !matches!(run.claim, Claim::Shared { .. }) {
         return None;
     }
-    let position = run.token.0.unsigned_abs();
-    let task = Compact { state: Group::Committed, position, payload: run.task.payload.clone(), result: result.clone() };
+    let past = &run.holder.past;
+    let task = Compact {
+        state: Group::Committed,
+        position: run.token.0.unsigned_abs(),
+        added_ms: past.added_ms,
+        started_ms: past.started_ms,
+        worker: past.worker.clone(),
+        payload: run.task.payload.clone(),
+        result: result.clone(),
+    };
     Some(task::with_changes(lane, run, vec![task.put(lane, id)], changes))
 }
 

@@ -1,53 +1,65 @@
-//! Finds one task of a queue by its ID, and cancels or retries it.
+//! Finds one task of a queue by its ID, and cancels, retries or replaces it.
 //!
 //! Invariant: the status of an idle task was written in the same revision as the key of its state, so it has all that a
-//! guarded step needs.
+//! guarded step needs. A task with a replacement is that replacement, unless it is running.
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{KeyValue, Txn, TxnResult};
+use mvcc::{Compare, KeyValue, Op, Txn, TxnResult};
 
+use super::new_task::NewTask;
 use super::shared_claim;
 use crate::compact::Compact;
 use crate::keys::{self, Group, LaneKeys, State};
 use crate::query::Query;
-use crate::record::{Damaged, Holder, JobRecord, Queued, Status, TaskHistory, damaged, split_body};
-use crate::task::{self, IdleTask, Run};
+use crate::record::{Damaged, Holder, JobRecord, Status, TaskHistory, damaged, split_body};
+use crate::task::{self, Claim, IdleTask, Run};
 use crate::txn;
 
 /// A task of a queue, as read at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskStatus {
+    /// Its ID.
+    pub id: String,
     /// As it was added.
     pub payload: Bytes,
     /// Empty unless it is committed.
     pub result: Bytes,
-    /// Its failed runs.
+    /// Its runs.
     pub past: TaskHistory,
     /// When it was read.
     pub revision: Revision,
     lane: LaneKeys,
     phase: Phase,
+    replacement: Option<NewTask>,
+    /// Its status, its compact form and its replacement are as they were read.
+    is_unchanged: Vec<Compare>,
 }
 
+/// What the keys of a task show, apart from its replacement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
     Idle(Box<IdleTask>),
     Running(Box<Run>),
-    Committed,
+    /// With the key of that state. For a compact task, this is the prefix of the lists that may name it.
+    Committed(Bytes),
+    Expired,
 }
 
 impl TaskStatus {
-    /// Its state. A delayed task that is due is ready.
+    /// Its state. A task that is due is ready, even if it is stored as delayed or waits for its key.
     #[must_use]
     pub fn state(&self, now_ms: u64) -> Group {
-        match &self.phase {
-            Phase::Idle(idle) if matches!(idle.state, State::Delayed { until_ms } if until_ms <= now_ms) => {
-                Group::Ready
-            }
-            Phase::Idle(idle) => idle.state.group(),
-            Phase::Running(_) => Group::Running,
-            Phase::Committed => Group::Committed,
+        let stored = match (self.pending(), &self.phase) {
+            (Some(replacement), _) => &replacement.state(),
+            (None, Phase::Idle(idle)) => &idle.state,
+            (None, Phase::Running(_)) => &State::Running,
+            (None, Phase::Committed(_) | Phase::Expired) => &State::Committed,
+        };
+        match stored {
+            State::Delayed { until_ms } if *until_ms <= now_ms => Group::Ready,
+            State::Blocked { .. } => Group::Ready,
+            other => other.group(),
         }
     }
 
@@ -57,36 +69,145 @@ impl TaskStatus {
         !Group::OPEN.contains(&self.state(0))
     }
 
+    /// Whether it is delayed, and has used up an attempt.
+    #[must_use]
+    pub fn is_retrying(&self, now_ms: u64) -> bool {
+        self.state(now_ms) == Group::Delayed && self.past.tries() > 0
+    }
+
+    /// Whether it is running, and will run again with another payload.
+    #[must_use]
+    pub const fn is_replaced(&self) -> bool {
+        self.replacement.is_some() && matches!(self.phase, Phase::Running(_))
+    }
+
+    /// When it is or was due, or 0 if it has finished.
+    #[must_use]
+    pub fn due_ms(&self) -> u64 {
+        if self.is_finished() { 0 } else { self.past.queued.as_ref().map_or(0, |queued| queued.position) }
+    }
+
     /// The step that cancels it, unless it is committed or cancelled.
     #[must_use]
     pub fn cancel(&self) -> Option<Txn> {
-        match &self.phase {
-            Phase::Idle(idle) if idle.state != State::Cancelled => Some(cancel(&self.lane, idle, self.revision)),
-            Phase::Running(run) => Some(task::put_back(&self.lane, run, &State::Cancelled, &run.holder.past)),
-            Phase::Idle(_) | Phase::Committed => None,
-        }
+        (!matches!(self.state(0), Group::Committed | Group::Cancelled)).then(|| self.cancellation(false))
     }
 
     /// The step that makes it ready with all its attempts, if it is failed, cancelled or delayed.
     #[must_use]
     pub fn retry(&self, now_ms: u64) -> Option<Txn> {
-        let Phase::Idle(idle) = &self.phase else { return None };
-        (self.state(now_ms) != Group::Ready).then(|| retry(&self.lane, idle, now_ms))
+        match (self.pending(), &self.phase) {
+            _ if self.state(now_ms) == Group::Ready => None,
+            (Some(replacement), _) => {
+                self.restart(&NewTask { added_ms: now_ms, due_ms: now_ms, ..replacement.clone() })
+            }
+            (None, Phase::Idle(idle)) => Some(retry(&self.lane, idle, now_ms)),
+            (None, Phase::Running(_) | Phase::Committed(_) | Phase::Expired) => None,
+        }
+    }
+
+    /// The step that puts its replacement in its place, if it has one and is not running.
+    #[must_use]
+    pub fn replace(&self) -> Option<Txn> {
+        self.restart(self.pending()?)
     }
 
     /// Makes its steps small enough for a full store.
     pub fn abridge_error(&mut self) {
-        match &mut self.phase {
-            Phase::Idle(idle) => idle.past.abridge_error(),
-            Phase::Running(run) => run.holder.past.abridge_error(),
-            Phase::Committed => {}
+        self.past.abridge_error();
+        if let Phase::Idle(idle) = &mut self.phase {
+            idle.past.abridge_error();
         }
+    }
+
+    /// Whether it is stored under this key of a listing, which may be outdated.
+    #[must_use]
+    pub fn is_listed_at(&self, key: &Bytes) -> bool {
+        let lane = &self.lane;
+        match &self.phase {
+            Phase::Idle(idle) => idle.key(lane) == *key || idle.index_key(lane).as_ref() == Some(key),
+            Phase::Running(run) if matches!(run.claim, Claim::Shared { .. }) => key.starts_with(&lane.shared_claims()),
+            Phase::Running(run) => run.key(lane) == *key,
+            Phase::Committed(prefix) => key.starts_with(prefix),
+            Phase::Expired => false,
+        }
+    }
+
+    /// The payload with which it was last added or replaced.
+    pub(super) fn newest_payload(&self) -> &Bytes {
+        self.replacement.as_ref().map_or(&self.payload, |replacement| &replacement.payload)
+    }
+
+    /// The step after which it is cancelled and its ID is free, unless it is committed.
+    pub(super) fn cancel_freeing_id(&self) -> Txn {
+        if self.past.frees_id || self.state(0) == Group::Committed {
+            return Txn { compares: self.guard(), ..Txn::default() };
+        }
+        self.cancellation(true)
+    }
+
+    /// The step that puts a new task in its place, unless it is running.
+    pub(super) fn restart(&self, new: &NewTask) -> Option<Txn> {
+        if matches!(self.phase, Phase::Running(_)) {
+            return None;
+        }
+        Some(self.rewrite(self.store(new, &new.state(), &new.past(&self.id))))
+    }
+
+    /// The replacement that the reaper has yet to put in its place.
+    fn pending(&self) -> Option<&NewTask> {
+        if matches!(self.phase, Phase::Running(_)) { None } else { self.replacement.as_ref() }
+    }
+
+    fn cancellation(&self, frees_id: bool) -> Txn {
+        let past = TaskHistory { frees_id, ..self.past.at(self.revision.0.unsigned_abs()) };
+        self.rewrite(match self.pending() {
+            Some(replacement) => self.store(replacement, &State::Cancelled, &past),
+            None => task::enter(&self.lane, keys::number_of(&self.id), &State::Cancelled, &past),
+        })
+    }
+
+    fn store(&self, new: &NewTask, state: &State, past: &TaskHistory) -> Vec<Op> {
+        let mut ops = new.store_general(&self.lane, &self.id, state, past);
+        ops.push(txn::delete(self.lane.compact(&self.id)));
+        ops
+    }
+
+    /// Deletes its state and its replacement, and runs `ops`.
+    fn rewrite(&self, ops: Vec<Op>) -> Txn {
+        let lane = &self.lane;
+        let mut success = match &self.phase {
+            Phase::Idle(idle) => idle.leave(lane),
+            Phase::Running(run) => run.leave(lane),
+            Phase::Committed(key) => vec![txn::delete(key.clone())],
+            Phase::Expired => Vec::new(),
+        };
+        if self.replacement.is_some() {
+            success.push(txn::delete(lane.replacement(&self.id)));
+        }
+        // The new state may have the same position, and a transaction cannot both delete and write a key.
+        let is_written = |key: &Bytes| ops.iter().any(|op| matches!(op, Op::Put(put) if put.key == *key));
+        success.retain(|op| !matches!(op, Op::DeleteRange(delete) if is_written(&delete.key)));
+        success.extend(ops);
+        Txn { compares: self.guard(), success, failure: Vec::new() }
+    }
+
+    fn guard(&self) -> Vec<Compare> {
+        let mut compares = self.is_unchanged.clone();
+        match &self.phase {
+            Phase::Idle(idle) => compares.push(idle.is_unchanged(&self.lane)),
+            Phase::Running(run) => compares.extend(run.is_held(&self.lane)),
+            Phase::Committed(_) | Phase::Expired => {}
+        }
+        compares
     }
 }
 
-/// Cancels a task that was read at the revision `read_at`.
+/// Cancels a task that was read at the revision `read_at`, with its replacement.
 pub(super) fn cancel(lane: &LaneKeys, idle: &IdleTask, read_at: Revision) -> Txn {
-    task::shift(lane, idle, &State::Cancelled, &idle.past.at(read_at.0.unsigned_abs()))
+    let mut step = task::shift(lane, idle, &State::Cancelled, &idle.past.at(read_at.0.unsigned_abs()));
+    step.success.extend(idle.past.id().map(|id| txn::delete(lane.replacement(id))));
+    step
 }
 
 /// Makes a task ready with all its attempts, behind those that wait already.
@@ -110,6 +231,16 @@ pub struct Lookup {
     first_state: Option<Bytes>,
 }
 
+/// The keys of a task, in the order of a [`Lookup`].
+struct Found<'a> {
+    status: Option<&'a KeyValue>,
+    payload: Option<&'a KeyValue>,
+    compact: Option<&'a KeyValue>,
+    run: Option<&'a KeyValue>,
+    replacement: Option<&'a KeyValue>,
+    first_state: Option<&'a KeyValue>,
+}
+
 impl Lookup {
     /// Looks for the task with this ID.
     #[must_use]
@@ -118,51 +249,94 @@ impl Lookup {
     }
 
     /// Returns `None` if it needs a key that was not read.
-    fn read(&mut self, revision: Revision, result: &TxnResult) -> Result<Option<Option<TaskStatus>>, Damaged> {
-        let mut found = task::ranges(result);
-        let mut next = || found.next().flatten();
-        let stored_status = next();
-        let general_payload = next().map_or_default(|kv| kv.value.clone());
-        let stored_compact = next();
-        let run = next().map(|kv| Run::read(keys::number_of(&self.id), kv)).transpose()?;
-        let is_waiting = next().is_some();
-
-        let compact = stored_compact.map(Compact::read).transpose()?;
-        let payload = compact.as_ref().map_or(general_payload, |task| task.payload.clone());
-        let (stored, (Status { state, past }, result)) = match (stored_status, stored_compact.zip(compact)) {
-            (Some(stored), _) => (stored, split_body(stored)?),
-            (None, Some((stored, task))) => {
-                let queued = Some(Queued { id: self.id.clone(), position: task.position });
-                let past = TaskHistory { queued, ..TaskHistory::default() };
-                (stored, (Status { state: task.state, past }, task.result))
-            }
-            (None, None) => return Ok(Some(None)),
+    fn read(&mut self, revision: Revision, found: &Found<'_>) -> Result<Option<Option<TaskStatus>>, Damaged> {
+        let Self { lane, id, .. } = &*self;
+        let guarded = [
+            (lane.status(id), found.status),
+            (lane.compact(id), found.compact),
+            (lane.replacement(id), found.replacement),
+        ];
+        let changed = |kv: Option<&KeyValue>| kv.map_or(Revision(0), |kv| kv.mod_revision);
+        let mut task = TaskStatus {
+            id: id.clone(),
+            payload: found.payload.map_or_default(|kv| kv.value.clone()),
+            result: Bytes::new(),
+            past: TaskHistory::default(),
+            revision,
+            lane: lane.clone(),
+            phase: Phase::Expired,
+            replacement: found.replacement.map(NewTask::read).transpose()?,
+            is_unchanged: guarded.map(|(key, kv)| txn::is_changed_at(key, changed(kv))).into(),
         };
-        let phase = match run {
-            Some(run) if run.holder.past.id() == Some(&self.id) => Phase::Running(Box::new(run)),
-            _ if state == Group::Committed => Phase::Committed,
-            _ => {
-                let idle = self.idle(stored, state, &past)?;
-                let key = idle.key(&self.lane);
-                if stored_status.is_none() && self.first_state.replace(key.clone()) != Some(key) {
-                    return Ok(None);
-                }
-                if stored_status.is_some() || is_waiting {
-                    Phase::Idle(Box::new(idle))
-                } else {
-                    // Only the claim has the token. A step that cancels the run can do with any later revision.
-                    let holder = Holder { past: idle.past, ..Holder::default() };
-                    Phase::Running(Box::new(shared_claim::run(revision, idle.changed, holder)))
-                }
-            }
-        };
-        Ok(Some(Some(TaskStatus { payload, result, past, revision, lane: self.lane.clone(), phase })))
+        let compact = found.compact.map(Compact::read).transpose()?;
+        let mut state = None;
+        if let Some(compact) = &compact {
+            state = Some(compact.state);
+            task.past = compact.past(id);
+            task.payload = compact.payload.clone();
+            task.result = compact.result.clone();
+        }
+        if let Some(stored) = found.status {
+            let (status, result) = split_body::<Status>(stored)?;
+            state = Some(status.state);
+            task.past = status.past;
+            task.result = result;
+        }
+        if let Some(state) = state {
+            let Some(phase) = self.phase(revision, found, state, &task.past)? else { return Ok(None) };
+            task.phase = phase;
+        } else if task.replacement.is_none() {
+            return Ok(Some(None));
+        }
+        if let Phase::Running(run) = &task.phase {
+            task.past = run.holder.past.clone();
+        }
+        if let Some(compact) = compact {
+            task.past.added_ms = compact.added_ms;
+        }
+        if let Some(replacement) = task.pending().cloned() {
+            task.past = replacement.past(&task.id);
+            task.payload = replacement.payload;
+            task.result = Bytes::new();
+        }
+        Ok(Some(Some(task)))
     }
 
-    fn idle(&self, stored: &KeyValue, state: Group, past: &TaskHistory) -> Result<IdleTask, Damaged> {
-        let queued = past.queued.clone().filter(|queued| queued.id == self.id);
-        let idle = queued.and_then(|queued| IdleTask::queued(state, queued, stored.mod_revision, past.clone()));
-        idle.ok_or_else(|| damaged(&stored.key, &"it names no state of this task"))
+    /// Returns `None` if it needs a key that was not read.
+    fn phase(
+        &mut self,
+        revision: Revision,
+        found: &Found<'_>,
+        state: Group,
+        past: &TaskHistory,
+    ) -> Result<Option<Phase>, Damaged> {
+        let Self { lane, id, first_state } = self;
+        let run = found.run.map(|kv| Run::read(keys::number_of(id), kv)).transpose()?;
+        if let Some(run) = run.filter(|run| run.holder.past.id() == Some(id)) {
+            return Ok(Some(Phase::Running(Box::new(run))));
+        }
+        let malformed = || damaged(&lane.status(id), &"it names no state of this task");
+        let queued = past.queued.clone().filter(|queued| queued.id == *id).ok_or_else(malformed)?;
+        if state == Group::Committed {
+            return Ok(Some(Phase::Committed(match found.status {
+                Some(_) => lane.queued(state, queued.position, id),
+                None => lane.committed_list(Revision(queued.position.cast_signed()), ""),
+            })));
+        }
+        let changed = found.status.or(found.compact).map_or(Revision(0), |kv| kv.mod_revision);
+        let idle = IdleTask::queued(state, queued, changed, past.clone()).ok_or_else(malformed)?;
+        if found.status.is_none() {
+            let key = idle.key(lane);
+            if first_state.replace(key.clone()) != Some(key) {
+                return Ok(None);
+            }
+            if found.first_state.is_none() {
+                // Only the claim has the token. A step that cancels the run can do with any later revision.
+                let holder = Holder { past: idle.past, ..Holder::default() };
+                return Ok(Some(Phase::Running(Box::new(shared_claim::run(revision, changed, holder)))));
+            }
+        }
+        Ok(Some(Phase::Idle(Box::new(idle))))
     }
 }
 
@@ -172,11 +346,21 @@ impl Query for Lookup {
     fn request(&self) -> Txn {
         let Self { lane, id, first_state } = self;
         let running = lane.state(&State::Running, keys::number_of(id));
-        let keys = [lane.status(id), lane.payload(id), lane.compact(id), running];
+        let keys = [lane.status(id), lane.payload(id), lane.compact(id), running, lane.replacement(id)];
         txn::always(keys.into_iter().chain(first_state.clone()).map(txn::get).collect())
     }
 
     fn on_response(&mut self, revision: Revision, result: TxnResult) -> Option<Self::Output> {
-        self.read(revision, &result).transpose()
+        let mut ranges = task::ranges(&result);
+        let mut next = || ranges.next().flatten();
+        let found = Found {
+            status: next(),
+            payload: next(),
+            compact: next(),
+            run: next(),
+            replacement: next(),
+            first_state: next(),
+        };
+        self.read(revision, &found).transpose()
     }
 }

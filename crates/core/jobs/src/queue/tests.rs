@@ -6,17 +6,18 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Engine, KeyValue, Machine, MemEngine, Op, OutcomeResult, Reject, Txn, TxnResult};
 
-use super::addition::{Addition, Layout, Obstacle, PAYLOAD_BYTES_MAX, Step};
+use super::addition::{Action, Addition, Known, PAYLOAD_BYTES_MAX, Step};
 use super::backlog::{Backlog, Count};
 use super::definition::{self, Refusal, Settings};
 use super::expiry::{self, PAGE_TASKS, Sweep};
+use super::listing::{Listing, Selection};
 use super::status::{self, TaskStatus};
 use super::window::{TASKS_MAX, Window};
 use crate::keys::{self, Group, LaneKeys};
 use crate::reaper::Space;
 use crate::record::{Holder, JobRecord};
 use crate::task::{self, IdleTask, Run};
-use crate::{Changes, Effect, End, PoolSet, Query, StoreResponse, job, reaper, run_status, txn};
+use crate::{Changes, Effect, End, Layout, PoolSet, Query, StoreResponse, job, reaper, run_status, txn};
 
 struct Queue {
     engine: MemEngine,
@@ -30,7 +31,7 @@ fn lane() -> LaneKeys {
 }
 
 fn addition(id: &str, delay_ms: u64) -> Addition {
-    Addition { id: id.to_owned(), payload: "p".into(), delay_ms }
+    Addition { id: id.to_owned(), payload: "p".into(), delay_ms, ..Addition::default() }
 }
 
 fn ids(tasks: &[IdleTask]) -> Vec<&str> {
@@ -45,7 +46,7 @@ impl Queue {
     fn with(settings: &Settings) -> Self {
         let engine = MemEngine::new();
         let machine = Machine::open(&engine).unwrap();
-        let mut queue = Self { engine, machine, window: Window::new(lane(), 0, u64::MAX), layout: Layout::Compact };
+        let mut queue = Self { engine, machine, window: Window::new(lane(), 0, u64::MAX), layout: Layout::Version7 };
         queue.apply(definition::open("m", None, settings, queue.layout, 0).unwrap().unwrap());
         queue
     }
@@ -80,23 +81,34 @@ impl Queue {
         self.apply(addition(id, delay_ms).step(&self.record(), self.layout, now_ms).unwrap());
     }
 
-    /// Why the store rejects a request with one addition. The request must succeed afterwards, unless the ID is taken.
-    fn obstacle(&mut self, mut request: Txn) -> Option<Obstacle> {
+    /// Corrects a request with one step, which the store rejects, and applies it. Returns whether that step succeeds.
+    fn correct(&mut self, mut request: Txn) -> Result<bool, Refusal> {
         assert_eq!(self.try_apply(request.clone()).1, OutcomeResult::Rejected(Reject::KeyNotFound));
-        let mut step = Step::all(&mut request.success).remove(0);
-        let (_, result) = self.apply(step.request());
-        let obstacle = step.on_response(&result);
-        if obstacle == Some(Obstacle::OtherQueue) {
-            step.rebuild(&self.record(), self.layout).unwrap();
+        let step = Step::all(&mut request.success).remove(0);
+        let task = status::Lookup::new(&self.record(), &step.id).run(|read| self.apply(read)).unwrap();
+        assert!(step.correct(task.as_ref().map_or(Known::Nothing, Known::Task), &self.record(), self.layout)?);
+        Ok(crate::batch::results(self.apply(request).1)[0].succeeded)
+    }
+
+    /// The IDs of all pages of a listing, and the number of pages.
+    fn list(&mut self, selection: Selection, is_reverse: bool, now_ms: u64) -> (Vec<String>, usize) {
+        let mut ids = Vec::new();
+        let mut cursor = Bytes::new();
+        for pages in 1.. {
+            let listing = Listing::new(&self.record(), selection, &cursor, is_reverse, now_ms).unwrap();
+            let (_, result) = self.apply(listing.request());
+            let page = listing.read(result);
+            ids.extend(page.tasks.into_iter().map(|listed| listed.id));
+            cursor = page.next_cursor;
+            if cursor.is_empty() {
+                return (ids, pages);
+            }
         }
-        if !matches!(obstacle, Some(Obstacle::OtherTask(_))) {
-            self.apply(request);
-        }
-        obstacle
+        unreachable!("the loop has no end")
     }
 
     fn due(&mut self, now_ms: u64) -> Vec<IdleTask> {
-        let scan = self.window.scan(&mut std::iter::empty(), 0, now_ms);
+        let scan = self.window.scan(&mut std::iter::empty(), false, 0, now_ms);
         let (_, result) = self.apply(scan.request(&lane()));
         self.window.read(&scan, result).unwrap().tasks
     }
@@ -121,7 +133,7 @@ impl Queue {
 fn stored_keys_are_golden() {
     let mut queue = Queue::new();
     queue.add("c", 10, 0);
-    queue.layout = Layout::General;
+    queue.layout = Layout::Version6;
     queue.add("a/b", 10, 6);
     let text = |kv: &KeyValue| String::from_utf8([&kv.key[..], b" ", &kv.value[..]].concat()).unwrap();
     let stored: Vec<String> = queue.stored(keys::queue_prefix("m")).iter().map(text).collect();
@@ -142,8 +154,9 @@ fn stored_keys_are_golden() {
 #[test]
 fn opening_changes_only_the_given_settings() {
     let mut queue = Queue::new();
-    let open =
-        |queue: &Queue, settings: Settings| definition::open("m", Some(&queue.record()), &settings, Layout::General, 0);
+    let open = |queue: &Queue, settings: Settings| {
+        definition::open("m", Some(&queue.record()), &settings, Layout::Version6, 0)
+    };
     let before = Settings::of(&queue.record().job);
     let step = open(&queue, Settings { tries: 2, ..Settings::default() }).unwrap().unwrap();
     queue.apply(step);
@@ -158,14 +171,15 @@ fn lanes_change_only_while_the_queue_keeps_no_task() {
     let mut queue = Queue::new();
     let set_lanes = |queue: &mut Queue, lanes| {
         let record = queue.record();
-        let step = definition::open("m", Some(&record), &Settings { lanes, ..Settings::default() }, Layout::Compact, 0);
+        let step =
+            definition::open("m", Some(&record), &Settings { lanes, ..Settings::default() }, Layout::Version7, 0);
         definition::check_opened(&record, &queue.apply(step.unwrap().unwrap()).1)
     };
-    let stale = addition("a", 5).step(&queue.record(), Layout::Compact, 10).unwrap();
+    let stale = addition("a", 5).step(&queue.record(), Layout::Version7, 10).unwrap();
     assert_eq!(set_lanes(&mut queue, 3), Ok(()));
     assert_eq!(set_lanes(&mut queue, 2), Ok(()));
     assert_eq!(queue.stored(keys::queue_prefix("m")).len(), 4);
-    assert_eq!(queue.obstacle(txn::always(vec![Op::Txn(stale)])), Some(Obstacle::OtherQueue));
+    assert_eq!(queue.correct(txn::always(vec![Op::Txn(stale)])), Ok(true));
     assert_eq!([14, 15].map(|now_ms| queue.status("a").state(now_ms)), [Group::Delayed, Group::Ready]);
     assert_matches!(set_lanes(&mut queue, 1), Err(Refusal::Precondition(_)));
     assert_eq!(queue.record().lane_keys().len(), 2);
@@ -176,26 +190,26 @@ fn invalid_tasks_are_refused() {
     let record = Queue::new().record();
     let large = Addition { payload: vec![0; PAYLOAD_BYTES_MAX + 1].into(), ..addition("a", 0) };
     for invalid in [addition("", 0), addition("\n", 0), addition(&"a".repeat(129), 0), addition("a", u64::MAX), large] {
-        assert_matches!(invalid.step(&record, Layout::Compact, 0), Err(Refusal::Invalid(_)));
+        assert_matches!(invalid.step(&record, Layout::Version7, 0), Err(Refusal::Invalid(_)));
     }
 }
 
 #[test]
 fn a_repeated_id_adds_nothing_and_must_have_the_same_payload() {
-    let layouts = [Layout::General, Layout::Compact];
+    let layouts = [Layout::Version6, Layout::Version7];
     for (first, second) in layouts.into_iter().flat_map(|first| layouts.map(|second| (first, second))) {
         let mut queue = Queue { layout: first, ..Queue::new() };
         let repeat = |queue: &mut Queue, payload: &'static str| {
             let step = Addition { payload: payload.into(), ..addition("a", 0) }.step(&queue.record(), second, 2);
-            queue.obstacle(txn::always(vec![Op::Txn(step.unwrap())]))
+            queue.correct(txn::always(vec![Op::Txn(step.unwrap())]))
         };
         queue.add("a", 1, 0);
-        assert_eq!(repeat(&mut queue, "p"), Some(Obstacle::SameTask));
+        assert_eq!(repeat(&mut queue, "p"), Ok(false));
         let run = queue.claim().unwrap();
         let successor = addition("b", 0).step(&queue.record(), second, 3).unwrap();
         assert!(queue.commit(&run, vec![Op::Txn(successor)]));
-        assert_eq!(repeat(&mut queue, "p"), Some(Obstacle::SameTask));
-        assert_matches!(repeat(&mut queue, "other"), Some(Obstacle::OtherTask(Refusal::IdTaken(_))));
+        assert_eq!(repeat(&mut queue, "p"), Ok(false));
+        assert_matches!(repeat(&mut queue, "other"), Err(Refusal::IdTaken(_)));
         assert_eq!(ids(&queue.due(1000)), ["b"]);
         assert_eq!(queue.status("a").result, "r");
         let named = (run.index, run.token);
@@ -215,6 +229,70 @@ fn an_addition_to_a_removed_queue_fails_the_whole_request() {
 }
 
 #[test]
+fn version_6_refuses_what_release_0_6_would_ignore_and_leaves_no_marker() {
+    let record = Queue::new().record();
+    let keyed = Addition { key: Some("k".into()), ..addition("a", 0) };
+    let changes = [Action::Replace, Action::Cancel].map(|action| Addition { action, ..addition("a", 0) });
+    for addition in changes.into_iter().chain([keyed]) {
+        assert_matches!(addition.step(&record, Layout::Version6, 0), Err(Refusal::Precondition(_)));
+    }
+    let limit = Settings { limit: Some(1), ..Settings::default() };
+    assert_matches!(definition::open("m", Some(&record), &limit, Layout::Version6, 0), Err(Refusal::Precondition(_)));
+    let job = JobRecord { job: crate::Job { tasks: 1, ..record.job.clone() }, ..record };
+    assert_eq!(job::removed(&job, Layout::Version6).success, [txn::delete(keys::job("m"))]);
+    assert_eq!(job::removed(&job, Layout::Version7).success.len(), 2);
+}
+
+#[test]
+fn a_cancellation_in_a_transaction_frees_the_id_and_any_other_keeps_it() {
+    let mut queue = Queue::new();
+    let again = |queue: &mut Queue, action| {
+        let step =
+            Addition { payload: "other".into(), action, ..addition("a", 0) }.step(&queue.record(), queue.layout, 2);
+        queue.correct(txn::always(vec![Op::Txn(step.unwrap())]))
+    };
+    queue.add("a", 1, 0);
+    let cancel = queue.status("a").cancel().unwrap();
+    queue.apply(cancel);
+    assert_matches!(again(&mut queue, Action::Add), Err(Refusal::IdTaken(_)));
+    assert_eq!(again(&mut queue, Action::Cancel), Ok(true));
+    assert_eq!(queue.status("a").state(2), Group::Cancelled);
+    assert_eq!(again(&mut queue, Action::Add), Ok(true));
+    assert_eq!(queue.claim().unwrap().task.payload, "other");
+}
+
+#[test]
+fn a_listing_merges_all_lanes_and_states_in_both_directions() {
+    let mut queue = Queue::with(&Settings { lanes: 3, ..Settings::default() });
+    let mut all: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    for (due_ms, id) in (10..).zip(&all) {
+        let delay_ms = if due_ms >= 210 { 1 } else { due_ms % 2 };
+        queue.add(id, due_ms - delay_ms, delay_ms);
+    }
+    let (ready, pages) = queue.list(Selection::Ready, false, 209);
+    assert_eq!(ready, all[..200]);
+    assert!((4..8).contains(&pages), "{pages}");
+    assert_eq!(queue.list(Selection::Delayed, false, 209).0, all[200..]);
+    all.reverse();
+    assert_eq!(queue.list(Selection::All, true, 209).0, all);
+}
+
+#[test]
+fn a_scan_reads_one_task_of_each_key_however_many_wait() {
+    let mut queue = Queue::new();
+    let keyed = (0..1000).map(|number| (format!("{number:04}"), "long")).chain([("other".to_owned(), "short")]);
+    for (id, key) in keyed {
+        let step = Addition { key: Some(key.to_owned()), ..addition(&id, 0) }.step(&queue.record(), queue.layout, 1);
+        queue.apply(step.unwrap());
+    }
+    queue.add("plain", 2, 0);
+    // A new pool knows of no change.
+    queue.window = Window::new(lane(), 0, u64::MAX);
+    assert_eq!(ids(&queue.due(1000)), ["plain", "0000"]);
+    assert_eq!(ids(&queue.due(1000)), ["plain", "0000", "other"]);
+}
+
+#[test]
 fn tasks_are_found_in_due_order_also_behind_the_cursors() {
     let mut queue = Queue::new();
     assert!(queue.due(100).is_empty());
@@ -224,7 +302,7 @@ fn tasks_are_found_in_due_order_also_behind_the_cursors() {
     assert_eq!(ids(&queue.due(100)), ["a", "b", "c", "ahead"]);
     assert_eq!(ids(&queue.due(101)), ["a", "b", "c", "later", "ahead"]);
     queue.claim().unwrap();
-    let expected = Backlog { ready: 3, delayed: 1, running: 1, failed: 0, oldest_age_ms: 80 };
+    let expected = Backlog { ready: 3, delayed: 1, running: 1, failed: 0, oldest_age_ms: 80, ..Backlog::default() };
     assert_eq!(Count::new(&queue.record(), 100).run(|read| queue.apply(read)), expected);
 }
 
@@ -246,7 +324,7 @@ fn a_cancelled_run_is_noticed_and_cannot_commit_after_a_retry() {
     let cancel = queue.status("a").cancel().unwrap();
     let (cancelled, _) = queue.apply(cancel);
     assert_eq!(queue.status("a").state(1), Group::Cancelled);
-    let scan = queue.window.scan(&mut std::iter::once(&run), 0, 1);
+    let scan = queue.window.scan(&mut std::iter::once(&run), false, 0, 1);
     let (_, result) = queue.apply(scan.request(&lane()));
     assert_eq!(queue.window.read(&scan, result).unwrap().changed_runs, [(run.index, run.token, cancelled)]);
     let retry = queue.status("a").retry(2).unwrap();
@@ -349,7 +427,7 @@ fn reap(queue: &mut Queue) -> Option<usize> {
     let mut prng = Prng::new(1);
     let record = queue.record();
     let (_, result) = queue.apply(reaper::scan(&record, &mut prng));
-    let steps = reaper::steps(&record, &reaper::Jobs::new(), result, Space::Ample, 0, &mut prng).ok()?;
+    let steps = reaper::steps(&record, &reaper::Jobs::new(), result, Space::Ample, queue.layout, 0, &mut prng).ok()?;
     for step in &steps {
         queue.apply(step.clone());
     }

@@ -7,15 +7,17 @@
 
 use std::collections::BTreeSet;
 
+use base::limits::TXN_OPS_MAX;
 use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{Op, RangeRequest, RangeResult, Txn, TxnResult};
 
+use super::lines::{LineScan, Lines};
 use super::shared_claim;
-use crate::candidates::ScanResult;
+use crate::candidates::{SLOTS_MAX, ScanResult};
 use crate::keys::{self, Group, LaneKeys};
 use crate::record::{Damaged, JobRecord};
-use crate::task::Run;
+use crate::task::{IdleTask, Run};
 use crate::txn;
 
 /// The most tasks that one scan returns.
@@ -24,6 +26,8 @@ pub(crate) const TASKS_MAX: usize = 256;
 const UPCOMING_MAX: usize = 4;
 /// The most runs that one scan checks. Further ones take turns.
 const CHECKED_RUNS_MAX: usize = 100;
+/// The most reads of a scan besides those of runs and lines.
+const OTHER_READS_MAX: usize = 6;
 /// A lost claim widens the choice by this many tasks, and a successful one narrows it by one.
 const SPREAD_STEP: usize = 8;
 const SPREAD_MAX: usize = 64;
@@ -41,6 +45,9 @@ pub(crate) struct Window {
     checked_from: u32,
     /// Among how many of the first tasks the next claim chooses.
     spread: usize,
+    lines: Lines,
+    /// Whether the last claim was for a task without a key. Both kinds take turns.
+    is_turn_of_lines: bool,
 }
 
 /// One scan of a queue in one lane.
@@ -53,6 +60,8 @@ pub(crate) struct QueueScan {
     unix_ms: u64,
     /// The number, token and status key of each run to check.
     runs: Vec<(u32, Revision, Bytes)>,
+    has_limit: bool,
+    lines: LineScan,
 }
 
 #[derive(Debug)]
@@ -81,6 +90,8 @@ impl Window {
             checks: Period { interval_ms: check_interval_ms, next_ms: 0 },
             checked_from: 0,
             spread: 1,
+            lines: Lines::default(),
+            is_turn_of_lines: false,
         }
     }
 
@@ -98,12 +109,23 @@ impl Window {
                 numbers.extend(self.lane.read_queued(key).map(|(_, _, id)| keys::number_of(&id)));
             }
         }
+        let lines = self.lane.key_slots();
+        for key in changed.range(lines.clone()..txn::end_of(&lines)) {
+            numbers.extend(self.lines.on_change(&self.lane, key));
+        }
         numbers
     }
 
     /// Begins a scan. `held` are the pool's runs, in the order of their numbers.
-    pub(crate) fn scan(&mut self, held: &mut dyn Iterator<Item = &Run>, now_ms: u64, unix_ms: u64) -> QueueScan {
+    pub(crate) fn scan(
+        &mut self,
+        held: &mut dyn Iterator<Item = &Run>,
+        has_limit: bool,
+        now_ms: u64,
+        unix_ms: u64,
+    ) -> QueueScan {
         if self.rewinds.take_due(now_ms) {
+            self.lines.rewind();
             self.ready_from = self.lane.group(Group::Ready);
             self.delayed_from = self.lane.group(Group::Delayed);
         }
@@ -115,7 +137,8 @@ impl Window {
         // The response, and the changes until then, lower the cursors again.
         let ready_from = std::mem::replace(&mut self.ready_from, self.lane.queued(Group::Ready, unix_ms, ""));
         let delayed_from = std::mem::replace(&mut self.delayed_from, upcoming_end.clone());
-        QueueScan { ready_from, delayed_from, upcoming_end, unix_ms, runs }
+        let lines = self.lines.scan(&self.lane, TXN_OPS_MAX - OTHER_READS_MAX - runs.len());
+        QueueScan { ready_from, delayed_from, upcoming_end, unix_ms, runs, has_limit, lines }
     }
 
     fn runs_to_check(&mut self, held: &mut dyn Iterator<Item = &Run>) -> Vec<(u32, Revision, Bytes)> {
@@ -142,14 +165,14 @@ impl Window {
             let found = next();
             let tasks = scanned.idle(lane, &found.kvs);
             // The pool keeps the suspects. They start one at a time, and would otherwise hide the tasks behind them.
-            let first = tasks.iter().find(|idle| !idle.past.was_lost).map(|idle| idle.key(lane));
+            let first = tasks.iter().find(|idle| !idle.is_suspect()).map(|idle| idle.key(lane));
             if let Some(key) = first.or_else(|| last_if_more(&found)) {
                 lower(cursor, &key);
             }
             scanned.tasks.extend(tasks);
             scanned.has_more |= found.more;
         }
-        let suspects: Vec<_> = scanned.tasks.extract_if(.., |idle| idle.past.was_lost).collect();
+        let suspects: Vec<_> = scanned.tasks.extract_if(.., |idle| idle.is_suspect()).collect();
         scanned.tasks.sort_by_key(|idle| idle.past.queued.as_ref().map(|queued| queued.position));
         // Beyond this length, one of the two ranges may have earlier tasks that were not read.
         scanned.has_more |= scanned.tasks.len() > TASKS_MAX;
@@ -167,10 +190,32 @@ impl Window {
                 scanned.changed_runs.push((*index, *token, status.mod_revision));
             }
         }
+        if scan.has_limit {
+            scanned.read_job_slots(lane, &next().kvs);
+        }
+        self.lines.read(lane, &scan.lines, &mut next);
+        scanned.has_more |= self.lines.has_more();
+        scanned.tasks = self.in_turns(scanned.tasks, self.lines.heads());
         if scanned.tasks.is_empty() {
             self.spread = 1;
         }
         Ok(scanned)
+    }
+
+    /// Alternates between the two kinds of tasks, so that no key can keep the others from running.
+    fn in_turns(&self, others: Vec<IdleTask>, heads: Vec<IdleTask>) -> Vec<IdleTask> {
+        if heads.is_empty() {
+            return others;
+        }
+        let (first, second) = if self.is_turn_of_lines { (heads, others) } else { (others, heads) };
+        let mut second = second.into_iter();
+        let mut tasks = Vec::new();
+        for idle in first {
+            tasks.push(idle);
+            tasks.extend(second.next());
+        }
+        tasks.extend(second);
+        tasks
     }
 
     /// Which of so many tasks to claim: the first, unless other pools compete for it.
@@ -183,7 +228,12 @@ impl Window {
         shared_claim::TASKS_MAX.div_ceil(self.spread)
     }
 
-    pub(crate) fn on_claim(&mut self, has_succeeded: bool) {
+    /// Takes the outcome of a claim for tasks with this key, or without one.
+    pub(crate) fn on_claim(&mut self, key: Option<&str>, has_succeeded: bool) {
+        self.is_turn_of_lines = key.is_none();
+        if let Some(key) = key {
+            self.lines.invalidate(key);
+        }
         let spread = if has_succeeded { self.spread - 1 } else { self.spread + SPREAD_STEP };
         self.spread = spread.clamp(1, SPREAD_MAX);
     }
@@ -205,6 +255,10 @@ impl QueueScan {
             names(txn::uncounted(upcoming_from, self.upcoming_end.clone(), UPCOMING_MAX)),
         ];
         reads.extend(self.runs.iter().map(|(_, _, status)| names(get(status.clone()))));
+        if self.has_limit {
+            reads.push(names(txn::uncounted(lane.job_slots(), txn::end_of(&lane.job_slots()), SLOTS_MAX)));
+        }
+        reads.extend(self.lines.reads(lane));
         txn::always(reads.into_iter().map(|read| Op::Range(RangeRequest { serializable: true, ..read })).collect())
     }
 }

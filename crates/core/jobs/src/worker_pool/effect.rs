@@ -23,6 +23,8 @@ pub enum Effect {
     Stop(u32, Revision, StopReason),
     /// The final outcome of a report.
     Reported(u32, Revision, Outcome),
+    /// A run in a queue has ended in the store, with this [outcome](End::outcome), after this many milliseconds.
+    Counted(&'static str, u64),
     /// The report of this run waits for space in the store, for this reason.
     Stalled(u32, Revision, String),
     /// A warning for the operator.

@@ -54,7 +54,7 @@ impl WorkerPool {
                 let results = batch::split_results(result, included.len() - shared, shared);
                 assert_eq!(results.len(), included.len(), "a batch must have one result per part");
                 for (pending, result) in included.into_iter().zip(results) {
-                    self.settle(pending, revision, &result);
+                    self.settle(pending, revision, &result, now_ms);
                 }
             }
             StoreResponse::Unknown => {
@@ -108,7 +108,7 @@ impl WorkerPool {
 
     fn refused(&mut self, step: Step, reason: String) {
         match step {
-            Step::Claim(idle, holder) => {
+            Step::Claim(idle, holder, _) => {
                 self.end_claim(idle.index);
                 self.taken.release(idle.past.key.as_ref(), holder.slots);
                 let label = task::label(idle.index, &idle.past);
@@ -136,7 +136,11 @@ impl WorkerPool {
                     self.effects.push(Effect::Warn(format!("task {label} cannot be released: {reason}")));
                 }
             }
-            Step::Close(_) | Step::SetAside(_) | Step::Adopt(..) => self.effects.push(Effect::Warn(reason)),
+            Step::SetAside(idle) => {
+                self.setting_aside.remove(&idle.index);
+                self.effects.push(Effect::Warn(reason));
+            }
+            Step::Close(_) | Step::Adopt(..) => self.effects.push(Effect::Warn(reason)),
         }
     }
 
@@ -166,12 +170,17 @@ impl WorkerPool {
         }
     }
 
-    fn settle(&mut self, pending: PendingStep, revision: Revision, result: &TxnResult) {
+    fn settle(&mut self, pending: PendingStep, revision: Revision, result: &TxnResult, now_ms: u64) {
         match pending.step {
-            Step::Close(_) | Step::SetAside(_) => {}
+            Step::Close(_) => {}
+            Step::SetAside(idle) => {
+                self.setting_aside.remove(&idle.index);
+                // The scan that this change caused may have come first, and skipped the task.
+                self.is_woken = true;
+            }
             Step::SharedClaim(claim) => self.settle_shared_claim(&claim, revision, result),
-            Step::Claim(idle, holder) => self.settle_claim(&idle, &holder, revision, result),
-            Step::Report(index) => self.settle_report(index, result),
+            Step::Claim(idle, holder, _) => self.settle_claim(&idle, &holder, revision, result),
+            Step::Report(index) => self.settle_report(index, result, self.unix_ms(now_ms)),
             Step::Adopt(index, token, session) => self.settle_adoption(index, token, session, revision, result),
         }
     }
@@ -214,7 +223,7 @@ impl WorkerPool {
 
     fn settle_claim(&mut self, idle: &IdleTask, holder: &Holder, revision: Revision, result: &TxnResult) {
         self.end_claim(idle.index);
-        self.on_claim(result);
+        self.on_claim(idle.past.key.as_deref(), result);
         if idle.past.was_lost && !result.succeeded {
             self.suspects.on_missed();
         }
@@ -238,15 +247,16 @@ impl WorkerPool {
         for idle in &claim.tasks {
             self.end_claim(idle.index);
         }
-        self.on_claim(result);
+        self.on_claim(None, result);
         let runs = claim.runs(revision, result);
         if let Some(claims) = &mut self.shared_claims {
             claims.insert(&claim.key, runs.iter().map(|(run, _)| run.index));
         }
-        for (mut run, payload) in runs {
-            match payload {
-                Ok(payload) => {
-                    run.task.payload = payload;
+        for (mut run, task) in runs {
+            match task {
+                Ok(task) => {
+                    run.task.payload = task.payload;
+                    run.holder.past.added_ms = task.added_ms;
                     self.start(run);
                 }
                 Err(damaged) => self.fail_damaged(run, &damaged),
@@ -254,9 +264,9 @@ impl WorkerPool {
         }
     }
 
-    fn on_claim(&mut self, result: &TxnResult) {
+    fn on_claim(&mut self, key: Option<&str>, result: &TxnResult) {
         if let Some(window) = &mut self.window {
-            window.on_claim(result.succeeded);
+            window.on_claim(key, result.succeeded);
             self.has_lost_claim |= !result.succeeded;
         }
     }
@@ -287,7 +297,7 @@ impl WorkerPool {
         self.held.insert(run.index, Held { sessions, may_commit_compactly, ..Held::new(run) });
     }
 
-    fn settle_report(&mut self, index: u32, result: &TxnResult) {
+    fn settle_report(&mut self, index: u32, result: &TxnResult, unix_ms: u64) {
         let Some(held) = self.held.get_mut(&index) else { return };
         if !result.succeeded && !matches!(held.end, Some(End::Done(..))) {
             match held.refresh(&self.lane, result, &mut self.effects) {
@@ -330,6 +340,11 @@ impl WorkerPool {
                 self.push(Step::Report(index));
             }
             Outcome::Done(next) => {
+                if let Some(outcome) = held.end.as_ref().and_then(End::outcome)
+                    && self.window.is_some()
+                {
+                    self.effects.push(Effect::Counted(outcome, unix_ms.saturating_sub(held.run.holder.since_ms)));
+                }
                 self.drop_run(index);
                 // Its slot is free now.
                 if let Some(idle) = next {

@@ -63,7 +63,7 @@ impl WorkerPool {
             self.scanned_ms = Some(now_ms);
             self.is_woken = false;
             self.has_lost_claim = false;
-            self.fresh.clone_from(&self.claiming);
+            self.fresh = &self.claiming | &self.setting_aside;
         }
     }
 
@@ -71,7 +71,7 @@ impl WorkerPool {
         let unix_ms = self.unix_ms(now_ms);
         if let Some(window) = &mut self.window {
             let mut runs = self.held.values().map(|held| &held.run);
-            let scan = window.scan(&mut runs, now_ms, unix_ms);
+            let scan = window.scan(&mut runs, self.record.job.rules.limit.is_some(), now_ms, unix_ms);
             self.effects.push(Effect::Scan(scan.request(&self.lane)));
             return Scan::Queue(scan);
         }
@@ -183,7 +183,7 @@ impl WorkerPool {
             self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
         }
         for pending in self.steps.iter().chain(&self.stalled).chain(self.sent.values().flatten()) {
-            if let Step::Claim(idle, holder) = &pending.step {
+            if let Step::Claim(idle, holder, _) = &pending.step {
                 self.taken.add(idle.past.key.as_ref(), holder.slots);
             }
         }
@@ -199,8 +199,8 @@ impl WorkerPool {
         }
         let mut has_suspects = false;
         for idle in scanned.tasks {
-            let is_new = !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
-            if idle.past.was_lost {
+            let is_new = !self.fresh.contains(&idle.index) && !self.is_busy_with(idle.index);
+            if idle.is_suspect() {
                 has_suspects = true;
                 self.suspects.insert(idle);
             } else if is_new && scanned.is_open && !self.is_closing {

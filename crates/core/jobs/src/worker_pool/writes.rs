@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use base::Revision;
 use mvcc::Txn;
 
-use super::{Effect, PendingStep, Session, Step, WorkerPool};
+use super::{Effect, PendingStep, SCAN_PAUSE_MS, Session, Step, WorkerPool};
 use crate::attempts::{self, End};
 use crate::batch::{Batch, PARTS_MAX};
 use crate::candidates::Allocation;
@@ -19,6 +19,9 @@ use crate::txn;
 
 /// One in this many claims goes to the lowest priority that has tasks.
 const LOWEST_EVERY: usize = 16;
+
+/// The most tasks that are being set aside. Claims wait behind them.
+const SETTING_ASIDE_MAX: usize = 2 * PARTS_MAX;
 
 /// A request that is being built.
 #[derive(Default)]
@@ -87,12 +90,12 @@ impl WorkerPool {
 
     fn add_claims(&mut self, request: &mut Request, unix_ms: u64) {
         let Session::Open(session) = self.session.clone() else { return };
-        let common = task::may_claim(&self.lane, &session);
+        let common = task::may_claim(&self.lane, &session, &self.record.job.open_value());
         while request.included.len() < PARTS_MAX
             && let Some(step) = self.next_claim(&session, unix_ms)
         {
             let part = match &step {
-                Step::Claim(idle, holder) => task::claim(&self.lane, idle, holder),
+                Step::Claim(idle, holder, _) => task::claim(&self.lane, idle, holder),
                 Step::SharedClaim(claim) => claim.step(&self.lane),
                 _ => {
                     self.push(step);
@@ -144,24 +147,31 @@ impl WorkerPool {
 
     /// The next task to try, with its slots.
     fn next_claim(&mut self, session: &str, unix_ms: u64) -> Option<Step> {
-        while self.free() > 0 {
+        while self.free() > 0 && self.setting_aside.len() < SETTING_ASIDE_MAX {
             let idle = self.next_task()?;
             if self.is_busy_with(idle.index) {
                 continue;
+            }
+            if idle.must_join_line() {
+                return Some(self.set_aside(idle));
             }
             if idle.past.was_lost && self.suspect_slots == 0 {
                 self.suspects.insert(idle);
                 continue;
             }
             let holder = Holder { session: session.to_owned(), since_ms: unix_ms, ..Holder::default() };
-            if idle.is_as_added && self.shared_claims.is_some() {
+            if idle.is_as_added && self.shared_claims.is_some() && self.record.job.rules.limit.is_none() {
                 return Some(Step::SharedClaim(self.share_claim(idle, holder)));
             }
             match self.taken.take(&self.record, &idle, &mut self.prng) {
                 Allocation::Slots(slots) => {
                     self.begin_claim(&idle);
-                    let past = idle.past.clone();
-                    return Some(Step::Claim(idle, Holder { slots, past, ..holder }));
+                    let mut past = idle.past.clone();
+                    if self.records_runs() {
+                        past.started_ms = unix_ms;
+                        past.worker.clear();
+                    }
+                    return Some(Step::Claim(idle, Holder { slots, past, ..holder }, self.record.job.open_value()));
                 }
                 Allocation::JobIsFull => {
                     if self.is_turn_of_lowest() {
@@ -169,13 +179,21 @@ impl WorkerPool {
                     }
                     self.queue.push_front(idle);
                     self.is_full = true;
+                    // Most changes free no slot, and each would cause a scan.
+                    self.scan_pause_ms = self.scan_pause_ms.max(*SCAN_PAUSE_MS.start());
                     return None;
                 }
                 Allocation::KeyIsFull if matches!(idle.state, State::Blocked { .. }) => {}
-                Allocation::KeyIsFull => return Some(Step::SetAside(idle)),
+                Allocation::KeyIsFull => return Some(self.set_aside(idle)),
             }
         }
         None
+    }
+
+    fn set_aside(&mut self, idle: IdleTask) -> Step {
+        self.setting_aside.insert(idle.index);
+        self.fresh.insert(idle.index);
+        Step::SetAside(idle)
     }
 
     /// Claims a task together with as many of the following ones as may share the claim.
@@ -214,12 +232,12 @@ impl WorkerPool {
         let is_brief = pending.is_brief;
         match &mut pending.step {
             // A claim may have waited for space for longer than its run may take.
-            Step::Claim(idle, holder) => {
+            Step::Claim(idle, holder, open_value) => {
                 holder.since_ms = unix_ms;
                 if is_brief {
                     holder.past.abridge_error();
                 }
-                Some(task::claim_again(&self.lane, idle, holder))
+                Some(task::claim_again(&self.lane, idle, holder, open_value))
             }
             Step::SharedClaim(claim) => {
                 claim.holder.since_ms = unix_ms;
@@ -264,7 +282,7 @@ impl WorkerPool {
             return Some(task::commit(&self.lane, &held.run, result, changes));
         }
         let (to, mut past) =
-            attempts::after(&self.record.job, &held.run.holder.past, end, unix_ms, self.prng.next_u64());
+            attempts::after(&self.record.job, self.layout, &held.run.holder.past, end, unix_ms, self.prng.next_u64());
         if is_brief {
             past.abridge_error();
         }

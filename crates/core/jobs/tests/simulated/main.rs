@@ -96,6 +96,21 @@ fn planted_defects_of_queues_are_found() {
 }
 
 #[test]
+fn keys_limits_replacements_and_cancellations_hold_under_faults() {
+    for seed in seeds(16) {
+        World::run_steered_queue(seed, Planted::Nothing).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+    for (planted, expected) in [
+        (Planted::SlotsUncompared, "above the limit"),
+        (Planted::SlotsUncompared, "two tasks with the key"),
+        (Planted::ReplacementDropped, "as its last request says"),
+    ] {
+        let is_found = |seed| World::run_steered_queue(seed, planted).is_err_and(|error| error.contains(expected));
+        assert!(seeds(20).any(is_found), "{planted:?} was not found as {expected:?}");
+    }
+}
+
+#[test]
 fn each_planned_time_creates_one_job_despite_clock_skew() {
     for seed in seeds(40) {
         Planner::new(seed, Fault::Nothing).run().unwrap_or_else(|error| panic!("seed {seed}: {error}"));

@@ -2,7 +2,8 @@
 //!
 //! The first claim of a pool is measured apart, because its scan begins at the start and passes all tombstones.
 
-use jobs::queue::addition::{Addition, Layout};
+use jobs::Layout;
+use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::{backlog, expiry, status};
 use jobs::{Changes, Effect, End, JobRecord, LaneKeys, Query, Run, StoreResponse, WorkerPool, keys, txn};
@@ -49,7 +50,7 @@ impl Queue {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         store.meter = Some(Meter::default());
         store.apply(
-            definition::open(NAME, None, &Settings::default(), Layout::Compact, 0)
+            definition::open(NAME, None, &Settings::default(), Layout::Version7, 0)
                 .expect("valid")
                 .expect("a new queue"),
         );
@@ -72,8 +73,13 @@ impl Queue {
         let mut steps = Vec::new();
         for _ in 0..tasks {
             self.added += 1;
-            let addition = Addition { id: format!("{:032x}", self.added), payload: "payload".into(), delay_ms };
-            steps.push(Op::Txn(addition.step(&self.record, Layout::Compact, self.now_ms).expect("valid")));
+            let addition = Addition {
+                id: format!("{:032x}", self.added),
+                payload: "payload".into(),
+                delay_ms,
+                ..Addition::default()
+            };
+            steps.push(Op::Txn(addition.step(&self.record, Layout::Version7, self.now_ms).expect("valid")));
             ids.push(addition.id);
         }
         self.store.apply(txn::always(steps));

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use base::limits::RESERVED_WRITE_BYTES_MAX;
 use base::planted::{Defect, plant};
 use base::{Prng, Revision};
+use jobs::Layout;
 use jobs::keys::{self, Group};
-use jobs::queue::addition::{Addition, Layout};
+use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::{backlog, expiry, status};
 use jobs::reaper::{self, Space};
@@ -85,11 +86,11 @@ impl Simulation {
     fn new(tasks: Vec<Kind>, seed: u64) -> Self {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         let settings = Settings { tries: TRIES, timeout_ms: 120_000, ..Settings::default() };
-        store.apply(definition::open(NAME, None, &settings, Layout::Compact, 0).expect("valid").expect("a new queue"));
+        store.apply(definition::open(NAME, None, &settings, Layout::Version7, 0).expect("valid").expect("a new queue"));
         let record = JobRecord::read(&store.get(keys::job(NAME)).expect("a queue")).expect("readable");
         for number in 0..tasks.len() {
-            let addition = Addition { id: number.to_string(), payload: "".into(), delay_ms: 0 };
-            store.apply(addition.step(&record, Layout::Compact, number as u64).expect("valid"));
+            let addition = Addition { id: number.to_string(), ..Addition::default() };
+            store.apply(addition.step(&record, Layout::Version7, number as u64).expect("valid"));
         }
         let pools = pools(&record, seed);
         let roster = Roster::default();
@@ -158,7 +159,15 @@ impl Simulation {
     fn reap(&mut self) {
         let mut prng = Prng::new(self.now_ms);
         let (_, scanned) = self.store.apply(reaper::scan(&self.record, &mut prng));
-        let steps = reaper::steps(&self.record, &reaper::Jobs::new(), scanned, Space::Ample, self.now_ms, &mut prng);
+        let steps = reaper::steps(
+            &self.record,
+            &reaper::Jobs::new(),
+            scanned,
+            Space::Ample,
+            Layout::Version7,
+            self.now_ms,
+            &mut prng,
+        );
         for step in steps.expect("readable") {
             self.store.apply(step);
         }

@@ -105,8 +105,16 @@ impl Stage {
             let (jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
             for record in jobs.values() {
                 let (_, scanned) = self.store.apply(reaper::scan(record, &mut prng));
-                for step in reaper::steps(record, &jobs, scanned, reaper::Space::Ample, self.now_ms, &mut prng)
-                    .expect("readable")
+                for step in reaper::steps(
+                    record,
+                    &jobs,
+                    scanned,
+                    reaper::Space::Ample,
+                    jobs::Layout::Version7,
+                    self.now_ms,
+                    &mut prng,
+                )
+                .expect("readable")
                 {
                     self.store.apply(step);
                 }

@@ -43,6 +43,7 @@ impl Planner {
     pub(crate) fn new(seed: u64, fault: Fault) -> Self {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         let schedule = Schedule {
+            every_ms: None,
             cron: "@hourly".to_owned(),
             zone: "UTC".to_owned(),
             missed: Missed::All,

@@ -9,7 +9,7 @@ use jobs::record::{Holder, TaskHistory, decode};
 use jobs::txn;
 use mvcc::{
     Command, CompareTarget, Engine, Event, EventKind, KeyValue, Machine, MemEngine, Op, OpResult, OutcomeResult,
-    RangeRequest, Txn, TxnResult,
+    RangeRequest, Reject, Txn, TxnResult,
 };
 
 use crate::meter::Meter;
@@ -26,6 +26,10 @@ pub(crate) enum Planted {
     TakeBackWithoutSession,
     /// Slots are not given back together with the task.
     SlotsStay,
+    /// A queue's task is claimed without comparing its slots.
+    SlotsUncompared,
+    /// The replacement of a running task is not written.
+    ReplacementDropped,
 }
 
 pub(crate) struct Store {
@@ -62,7 +66,12 @@ impl Store {
     }
 
     /// Applies a request. A request that etcd would reject is a bug.
-    pub(crate) fn apply(&mut self, mut txn: Txn) -> (Revision, TxnResult) {
+    pub(crate) fn apply(&mut self, txn: Txn) -> (Revision, TxnResult) {
+        self.try_apply(txn).expect("the request is not rejected")
+    }
+
+    /// Applies a request, which may have a step of a queue that rejects it.
+    pub(crate) fn try_apply(&mut self, mut txn: Txn) -> Option<(Revision, TxnResult)> {
         self.spoil(&mut txn);
         let unseen = self.unseen(&txn);
         let command = Command::Txn(txn);
@@ -90,8 +99,9 @@ impl Store {
                 for path in unseen {
                     hide(&mut result, &path);
                 }
-                (outcome.revision, result)
+                Some((outcome.revision, result))
             }
+            OutcomeResult::Rejected(Reject::KeyNotFound) => None,
             other => panic!("not a transaction's answer: {other:?}"),
         }
     }
@@ -142,6 +152,13 @@ impl Store {
                 let Op::DeleteRange(delete) = op else { return true };
                 !delete.key.starts_with(&lane.key_slots()) || delete.key.last() != Some(&b'1')
             }),
+            Planted::SlotsUncompared => txn.compares.retain(|compare| {
+                let is_slot = compare.key.starts_with(&lane.job_slots()) || lane.read_key_slot(&compare.key).is_some();
+                !is_slot
+            }),
+            Planted::ReplacementDropped => {
+                txn.success.retain(|op| !matches!(op, Op::Put(put) if put.key.starts_with(&lane.replacement(""))));
+            }
             Planted::CommitWithoutToken | Planted::SlotsStay => {}
         }
         for op in &mut txn.success {
@@ -151,12 +168,29 @@ impl Store {
         }
     }
 
+    /// Checks that a new run of a queue has its key alone, and is within the limit.
+    fn check_runs(&mut self, lane: &LaneKeys, run: &KeyValue) {
+        let holder = |kv: &KeyValue| decode::<Holder>(kv).expect("a value of jobs");
+        let running: Vec<_> =
+            self.range(&txn::first_of(lane.group(jobs::keys::Group::Running), 0)).iter().map(holder).collect();
+        let key = holder(run).past.key;
+        if key.is_some() && running.iter().filter(|other| other.past.key == key).count() > 1 {
+            self.violations.push(format!("two tasks with the key {key:?} run"));
+        }
+        let job = self.get(jobs::keys::job(lane.job())).expect("the queue stays");
+        let limit = jobs::JobRecord::read(&job).expect("readable").job.rules.limit;
+        if limit.is_some_and(|limit| running.len() > limit as usize) {
+            self.violations.push(format!("{} tasks run, which is above the limit", running.len()));
+        }
+    }
+
     /// Tracks who holds each task, and checks that no run with a live session is declared lost.
     fn watch(&mut self, events: &[Event]) {
         for event in events.iter().filter(|event| event.kind == EventKind::Put) {
             let found = self.lanes.iter().find_map(|lane| Some((lane.clone(), lane.read(&event.kv.key)?)));
             let Some((lane, entry)) = found else { continue };
             match entry {
+                Entry::State(State::Running, _) if lane.is_queue() => self.check_runs(&lane, &event.kv),
                 Entry::State(State::Running, index) => {
                     self.holders.insert(index, decode(&event.kv).expect("a value of jobs"));
                 }

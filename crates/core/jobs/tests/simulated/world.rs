@@ -4,6 +4,7 @@
 //! responses are lost, and a request that timed out may still arrive.
 
 mod queue;
+mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,8 @@ use jobs::record::{Rules, Task};
 use jobs::run_status::{self, RunStatus};
 use jobs::worker_pool::StoreResponse;
 use jobs::{
-    Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, Outcome, PoolSet, Query, job, reaper, txn, verify,
+    Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, Layout, Outcome, PoolSet, Query, Run, job, reaper,
+    txn, verify,
 };
 use mvcc::{Txn, TxnResult};
 
@@ -275,7 +277,7 @@ impl World {
             }
             Effect::CloseSession(session) => self.end_session(pool, &session),
             Effect::Start(run) => {
-                let end = self.work(run.index, run.token);
+                let end = self.work(&run);
                 let takes = if self.prng.below(50) == 0 { 8_000 } else { 1 + self.prng.below(60) };
                 self.at(takes, Event::Work(id, run.index, run.token, end));
                 if run.index.is_multiple_of(10) {
@@ -286,7 +288,7 @@ impl World {
             Effect::Reported(index, token, Outcome::Lost | Outcome::Conflict | Outcome::Refused) => {
                 self.refused.push((index, token))
             }
-            Effect::Reported(..) | Effect::Ended(_) => {}
+            Effect::Reported(..) | Effect::Counted(..) | Effect::Ended(_) => {}
             other @ (Effect::Warn(_) | Effect::Abort(_) | Effect::Stalled(..) | Effect::Outdated) => {
                 panic!("{other:?}")
             }
@@ -298,13 +300,13 @@ impl World {
         lookup.run(|read| self.store.apply(read)).remove(&(index, token)).unwrap_or(RunStatus::Lost)
     }
 
-    fn work(&mut self, index: u32, token: Revision) -> End {
+    fn work(&mut self, run: &Run) -> End {
         match self.prng.below(20) {
             0 => End::Failed("no luck".into(), false),
+            1 if run.holder.past.id().is_some() => End::Deferred(self.prng.below(300)),
             _ => {
-                let value = token.0.to_string();
-                let ops = vec![txn::put(effect(index), value.into())];
-                End::Done("fine".into(), Changes { conditions: Vec::new(), ops })
+                let ops = vec![txn::put(effect(run.index), run.token.0.to_string().into())];
+                End::Done(run.task.payload.clone(), Changes { conditions: Vec::new(), ops })
             }
         }
     }
@@ -354,12 +356,16 @@ impl World {
         if reaper::may_need_work(&record) {
             let (_, result): (_, TxnResult) = self.store.apply(reaper::scan(&record, &mut self.prng));
             let jobs = reaper::Jobs::new();
-            let steps = reaper::steps(&record, &jobs, result, reaper::Space::Ample, self.now, &mut self.prng)
-                .expect("readable");
+            let steps =
+                reaper::steps(&record, &jobs, result, reaper::Space::Ample, Layout::Version7, self.now, &mut self.prng)
+                    .expect("readable");
             for step in steps {
                 // It may be late, or get lost.
                 self.send((0, 0, Some(0)), step);
             }
+        }
+        if record.job.is_queue() {
+            self.replace_tasks(&record);
         }
         let delay = 200 + self.prng.below(1_500);
         self.at(delay, Event::Keep);

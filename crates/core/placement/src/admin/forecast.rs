@@ -7,7 +7,9 @@ use base::{GroupId, NodeId};
 
 use super::cluster::{Cluster, Prediction};
 use super::refusal::{NoMajority, Refusal, Unconnectable};
-use crate::layout::{Observed, Obstacle, is_removed, needs_copy_on, permanent_learners, replica_count, voters_of};
+use crate::layout::{
+    Observed, Obstacle, is_drained, is_removed, needs_copy_on, permanent_learners, replica_count, voters_of,
+};
 use crate::topology::{Intent, Role, Row, Topology};
 
 /// The moves that a topology implies.
@@ -65,6 +67,8 @@ pub enum Waiting {
     NoQuorum,
     /// A node runs, but accepts no new connection.
     Unconnectable(NodeId),
+    /// A node that is being removed has closed its peer port, and waits for its clients to leave.
+    Stopping(NodeId),
     /// A partition cannot change its members.
     NoMajority(GroupId),
     /// A node is silent, but not dead yet.
@@ -151,7 +155,10 @@ impl Cluster {
             return Some(if has_quorum { Waiting::NoMajority(*partition) } else { Waiting::NoQuorum });
         }
         if let Some(node) = topology.nodes.keys().find(|node| self.is_unconnectable(**node)) {
-            return Some(Waiting::Unconnectable(*node));
+            let is_leaving =
+                self.topology.nodes.get(node).is_some_and(|it| matches!(it.intent, Intent::Leave | Intent::Remove));
+            let is_stopping = is_leaving && is_drained(&self.topology, &self.members, *node);
+            return Some(if is_stopping { Waiting::Stopping(*node) } else { Waiting::Unconnectable(*node) });
         }
         if let Some((silent, nodes)) = observed.mass_silence(&topology) {
             return Some(Waiting::TooManySilent { silent, nodes });
@@ -214,6 +221,7 @@ impl fmt::Display for Waiting {
                  network and the peer certificates",
             ),
             Self::Unconnectable(node) => Unconnectable(*node).fmt(out),
+            Self::Stopping(node) => write!(out, "node {:x} is stopping", node.0),
             Self::NoMajority(partition) => NoMajority(*partition).fmt(out),
             Self::Silent(node) => write!(
                 out,

@@ -193,6 +193,17 @@ fn a_recovery_takes_the_most_advanced_survivor_or_starts_empty() {
 }
 
 #[test]
+fn a_removed_node_that_closes_its_peer_port_is_stopping() {
+    let mut cluster = Fake::settled(&["a", "b", "c", "a"], 4, Factor::Three).cluster();
+    let node = NodeId(9);
+    let mut record = cluster.topology.nodes[&NodeId(1)].clone();
+    record.intent = Intent::Leave;
+    cluster.topology.nodes.insert(node, record);
+    cluster.reports.insert(node, Report::default());
+    assert_eq!(cluster.waiting(), Some(Waiting::Stopping(node)));
+}
+
+#[test]
 fn no_recovery_is_advised_or_made_while_the_nodes_may_run() {
     let mut cluster = Fake::settled(&["a", "b", "c", "a", "b", "c"], 16, Factor::Three).cluster();
     cluster.reports.extend([5, 6].map(|node| (NodeId(node), Report::default())));

@@ -112,8 +112,8 @@ impl Activity {
     }
 
     pub(super) async fn jobs(&self, context: Context) -> Result<Value, Error> {
-        let mut jobs = self.jobs.list_for(context.clone()).await?;
-        let queues = self.queues.list_for(context).await?;
+        let mut jobs = self.jobs.visible_to(context.clone()).await?;
+        let queues = self.queues.visible_to(context).await?;
         jobs.retain(|job| queues.binary_search_by(|queue| queue.queue.cmp(&job.job)).is_err());
         let queues: Value = queues.iter().map(queue).collect();
         Ok(json!({ "jobs": jobs.iter().map(job).collect::<Value>(), "queues": queues }))

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use jobs::cron::Cron;
 use jobs::keys::{self, Group};
 use jobs::schedule::{self, Planned};
 use jobs::{Damaged, IdleTask, JobRecord, txn};
@@ -64,7 +63,7 @@ impl JobDetails {
 }
 
 fn describe(Planned { name, schedule, last, running, .. }: &Planned) -> Value {
-    let cron = Cron::read(&schedule.cron, &schedule.zone).ok();
+    let cron = schedule.times().ok();
     json!({
         "name": name,
         "cron": schedule.cron,

@@ -57,6 +57,11 @@ impl WorkerPoolHost {
                     self.notify(id, Is::Outcome(pb::Outcome { run, counts, conflict: result == Outcome::Conflict }));
                 }
             }
+            Effect::Counted(outcome, duration_ms) => {
+                if let Some(runs) = self.runs.get(&self.pools.job(pool).name) {
+                    runs.observe(outcome, duration_ms);
+                }
+            }
             Effect::Stalled(index, token, reason) => {
                 let Some(id) = self.roster.on_stalled((index, token)) else { return };
                 tracing::warn!(job = self.pools.job(pool).name, reason, "the results of a worker wait for space");
@@ -71,6 +76,7 @@ impl WorkerPoolHost {
             Effect::Ended(reason) => {
                 for (id, worker) in std::mem::take(&mut self.workers) {
                     self.roster.leave(id, now_ms());
+                    self.presence.leave(id);
                     let response = pb::WorkResponse { is: Some(Is::Ended(reason.clone())) };
                     // A worker whose queue is full sees only the end of the stream.
                     let _ = worker.responses.try_send(Ok(response));
@@ -98,6 +104,7 @@ impl WorkerPoolHost {
             }
         };
         self.roster.assign(id, &run, now_ms());
+        self.pools.set_worker(run.index, run.token, self.presence.name(id));
         let Some(target) = run.task.target.clone() else { return self.begin(id, pool, &run, None) };
         self.unsent.insert((run.index, run.token), id);
         let client = self.client();
@@ -183,7 +190,7 @@ impl WorkerPoolHost {
         });
     }
 
-    fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
+    pub(super) fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
         let events = self.events.clone();
         tokio::spawn(async move {
             let _ = events.send(work.await);

@@ -22,6 +22,7 @@ impl WorkerPoolHost {
                 let is_adopted = pool.is_some_and(|pool| self.pools.at(pool).adopt(Run::clone(&run)));
                 if is_adopted {
                     self.roster.resume(id, &run);
+                    self.pools.set_worker(index, token, self.presence.name(id));
                 }
                 is_adopted
             }

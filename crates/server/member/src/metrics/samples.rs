@@ -47,7 +47,10 @@ impl MetricSamples {
         gauges.limits = vec![LimitStatus { limit: Some(limit), ..LimitStatus::default() }];
         let limited = metrics.render(&gauges);
         gauges.is_leader = true;
-        metrics.queues.set(vec![QueueBacklog::default()]);
+        metrics
+            .queues
+            .set(vec![QueueBacklog { workers: Some(0), ..QueueBacklog::default() }], super::queues::Clauses::default());
+        metrics.queues.runs("", &["committed"]);
         let queued = metrics.render(&gauges);
         gauges.replication.backups = vec![CopyProgress::default()];
         gauges.replication.standby = Some(CopyProgress::default());

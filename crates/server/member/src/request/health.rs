@@ -46,6 +46,12 @@ pub struct Health {
     /// A clause for each of its [duties](crate::duties) that keeps failing.
     #[prost(string, repeated, tag = "7")]
     pub failing_duties: Vec<String>,
+    /// See [`Clauses::failing`](crate::metrics::queues::Clauses::failing).
+    #[prost(string, tag = "8")]
+    pub failing_queues: String,
+    /// See [`Clauses::unserved`](crate::metrics::queues::Clauses::unserved).
+    #[prost(string, tag = "9")]
+    pub unserved_queues: String,
     /// See [`Settings::report`].
     #[prost(string, repeated, tag = "30")]
     pub settings: Vec<String>,
@@ -81,6 +87,7 @@ impl Health {
             let bytes = Space::of(group).ok().and_then(|space| sizes.get(&space)).map_or(0, |size| size.disk_bytes);
             undamaged.insert(group.0, UndamagedReplica { is_verified, bytes });
         }
+        let queues = state.metrics.queues.clauses();
         Self {
             member_id: me.0,
             is_intact: damage.is_intact(),
@@ -89,7 +96,9 @@ impl Health {
             undamaged,
             long_wait: node_status.long_wait(),
             failing_duties: state.duties.failing(),
-            settings: Settings::of(&state.config).report(),
+            failing_queues: queues.failing,
+            unserved_queues: queues.unserved,
+            settings: Settings::of(&state.config).report_at(state.member_list.cluster_version()),
         }
     }
 

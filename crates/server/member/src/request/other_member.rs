@@ -121,6 +121,8 @@ impl Peers {
             node.unreachable = reported.unreachable;
             node.long_wait = reported.long_wait;
             node.failing_duties = reported.failing_duties;
+            node.failing_queues = reported.failing_queues;
+            node.unserved_queues = reported.unserved_queues;
             node.settings = reported.settings;
         }
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use base::limits;
+use base::{ClusterVersion, limits};
 use txn::CommitProtocol;
 
 use crate::access::{AccessConfig, TokenKind};
@@ -17,6 +17,7 @@ use crate::shared::quota::quota_bytes;
 const UNSET: &str = "unset";
 /// The opposite, for a setting whose name is a flag with its value.
 const SET: &str = "set";
+const KEEPS_HISTORY: &str = "--auto-compaction-retention 0";
 
 /// The settings of one member.
 pub struct Settings(Vec<Setting>);
@@ -55,7 +56,7 @@ impl Settings {
         Self(vec![
             Setting::new("--auto-compaction-mode", mode, "periodic"),
             Setting::new("--auto-compaction-retention", retention, 0),
-            Setting::new("--auto-compaction-retention 0", keeps_history, UNSET),
+            Setting::new(KEEPS_HISTORY, keeps_history, UNSET),
             Setting::new("--quota-backend-bytes", quota, size(limits::QUOTA_BYTES_DEFAULT)),
             Setting::new("--max-request-bytes", request_bytes, size(limits::REQUEST_BYTES_MAX as u64)),
             Setting::new("--max-txn-ops", txn_ops, UNSET),
@@ -78,6 +79,15 @@ impl Settings {
     /// What this member reports: each setting as `FLAG=VALUE`.
     pub fn report(&self) -> Vec<String> {
         self.0.iter().map(|setting| format!("{}={}", setting.flag, setting.value)).collect()
+    }
+
+    /// The same without what release 0.6 lacks, unless the cluster has left that version.
+    pub fn report_at(&self, version: ClusterVersion) -> Vec<String> {
+        let mut report = self.report();
+        if version < ClusterVersion::COMPACT_TASKS {
+            report.retain(|entry| !entry.starts_with(KEEPS_HISTORY));
+        }
+        report
     }
 
     /// The flags for which another node reports another value, each with the value of this member.

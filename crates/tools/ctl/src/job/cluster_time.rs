@@ -6,7 +6,9 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use base::ClusterVersion;
 use connect::Failure;
+use jobs::Layout;
 use parking_lot::Mutex;
 
 use super::connection::Connection;
@@ -17,14 +19,24 @@ const READING_TTL: Duration = Duration::from_secs(30);
 /// The cluster's time in Unix milliseconds (`None` if the server has no job service), and when it was received.
 static LAST_READING: Mutex<Option<(Option<u64>, Instant)>> = Mutex::new(None);
 
+/// From the same response. Without a job service, there are no members of 0.6 either.
+static LAYOUT: Mutex<Layout> = Mutex::new(Layout::Version6);
+
 /// Fetches the cluster's time, unless the last reading is still valid. Returns whether the server has a job service.
 pub(super) async fn synchronize(connection: &Connection) -> Result<bool, Failure> {
     if let Some((unix_ms, _)) = LAST_READING.lock().filter(|(_, at)| at.elapsed() < READING_TTL) {
         return Ok(unix_ms.is_some());
     }
-    let unix_ms = connection.time().await?.map(|time| time.unix_ms);
+    let time = connection.time().await?;
+    *LAYOUT.lock() = time.map_or(Layout::Version7, |time| Layout::of(ClusterVersion(time.cluster_version)));
+    let unix_ms = time.map(|time| time.unix_ms);
     *LAST_READING.lock() = Some((unix_ms, Instant::now()));
     Ok(unix_ms.is_some())
+}
+
+/// What may be stored, as of the last [`synchronize`].
+pub(super) fn layout() -> Layout {
+    *LAYOUT.lock()
 }
 
 /// The time for timeouts and backoffs, which must not follow a jump of the cluster's time.

@@ -53,7 +53,7 @@ pub(super) async fn round(connection: &Connection, known: &JobRecord, prng: &mut
             jobs.insert(name.clone(), other);
         }
     }
-    let steps = reaper::steps(known, &jobs, result, reaper::Space::Ample, now_ms(), prng);
+    let steps = reaper::steps(known, &jobs, result, reaper::Space::Ample, cluster_time::layout(), now_ms(), prng);
     let steps = steps.map_err(|damaged| Failure::Request(damaged.to_string()))?;
     let is_busy = !steps.is_empty();
     for step in steps {

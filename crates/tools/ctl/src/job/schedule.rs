@@ -5,6 +5,7 @@ use connect::{Failure, Format, Settings};
 use jobs::cron::{self, Cron};
 use jobs::job::List;
 use jobs::schedule::{self, Missed, Overlap, Planned, Schedule};
+use jobs::times::Times;
 use jobs::{keys, txn};
 use mvcc::RangeRequest;
 
@@ -122,6 +123,7 @@ pub(super) async fn run(
     let schedule = Schedule {
         cron: plan,
         zone: arguments.zone.clone(),
+        every_ms: None,
         missed: match arguments.missed {
             MissedArg::Last => Missed::Last,
             MissedArg::All => Missed::All,
@@ -186,6 +188,7 @@ async fn list(
         writeln!(streams.err, "{damaged}")?;
     }
     let mut shown: Vec<_> = planned.iter().filter(|planned| only.is_none_or(|only| *only == planned.name)).collect();
+    shown.retain(|planned| jobs::queue::periodic::split_name(&planned.name).is_none());
     shown.sort_by(|one, other| one.name.cmp(&other.name));
     match (only, shown.is_empty()) {
         (Some(name), true) => return Err(Failure::Request(format!("there is no schedule {name:?}"))),
@@ -198,10 +201,9 @@ async fn list(
 fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let Schedule { cron: plan, zone, .. } = &planned.schedule;
     let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
-    // A new schedule starts from the current time.
-    let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
-    let next = |time| planned.last.next(&cron, time);
-    let times = std::iter::successors(next(since), |&time| next(time)).take(TIMES_SHOWN);
+    let all = Times::Cron(cron.clone());
+    let times = std::iter::successors(planned.upcoming(&all, now_ms()), |&time| planned.last.next(&all, time));
+    let times = times.take(TIMES_SHOWN);
     if is_json {
         let line = serde_json::json!({
             "schedule": planned.name,

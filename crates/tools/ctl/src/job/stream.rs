@@ -12,7 +12,7 @@ use base::Revision;
 use connect::Failure;
 use jobs::keys::State;
 use jobs::{End, JobRecord, Task};
-use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Stopper, Tally, Worker};
+use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Stopper, Tally, WAITING, Worker, deferral};
 use sinew_client::raw::{self, AttemptError, Kind};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,12 +24,14 @@ use super::signals::drain_until_interrupted;
 use super::worker::{self, Assignment, RunOptions, Stop, WorkerFault};
 use crate::streams::Streams;
 
-/// Works until the jobs end or a stop signal arrives. Returns `None` if the server has no job service.
+/// Works until the jobs end, a stop signal arrives, or `is_done` completes, after which it drains.
+/// Returns `None` if the server has no job service.
 pub(super) async fn run(
     connection: &Connection,
     jobs: &[JobRecord],
     options: &RunOptions,
     parallel: u64,
+    is_done: impl Future<Output = ()>,
     tally: &mut Tally,
     streams: &mut Streams<'_>,
 ) -> Option<Result<(), Failure>> {
@@ -64,7 +66,15 @@ pub(super) async fn run(
     worker.shares_claims = options.by_line;
     let is_queue = jobs.iter().all(|known| known.job.is_queue());
     let stopped = drain_until_interrupted(|| stopper.advance(Phase::Draining));
-    let exit = worker.run(stopped, Phase::Aborting).await;
+    let drain_when_done = async {
+        is_done.await;
+        stopper.advance(Phase::Draining);
+        std::future::pending().await
+    };
+    let exit = tokio::select! {
+        exit = worker.run(stopped, Phase::Aborting) => exit,
+        never = drain_when_done => never,
+    };
     *tally = worker.tally;
     drop(worker);
     if let Some(reason) = fault.reason() {
@@ -126,7 +136,7 @@ impl Runner for Commands<'_> {
 
     fn on_waiting(&mut self, reason: &str) {
         // A closed standard error must not end the running tasks.
-        let _ = writeln!(self.err, "{}: {reason}", worker::WAITING);
+        let _ = writeln!(self.err, "{WAITING}: {reason}");
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Failure> {
@@ -140,9 +150,12 @@ fn report(run: pb::Run, end: End) -> RequestKind {
             let (conditions, changes) = convert::parts(&changes);
             RequestKind::Done(pb::Done { run: Some(run), result, conditions, changes })
         }
-        End::Failed(error, is_final) => RequestKind::Failed(pb::Failed { run: Some(run), error, r#final: is_final }),
+        End::Failed(error, is_final) => {
+            RequestKind::Failed(pb::Failed { run: Some(run), error, r#final: is_final, later_ms: None })
+        }
+        End::Deferred(delay_ms) => deferral(run, delay_ms),
         // The server knows from the worker's other messages that this uses up no attempt.
-        End::Interrupted => report(run, End::Failed("its worker was stopped; it may have run".to_owned(), false)),
+        End::Interrupted => report(run, End::Failed(jobs::attempts::INTERRUPTED.to_owned(), false)),
         End::Released | End::Lost | End::Conflict(_) => RequestKind::Release(run),
     }
 }

@@ -4,7 +4,6 @@
 //! same name are rejected.
 
 use api::etcdserverpb::StatusResponse;
-use base::ClusterVersion;
 use clap::Args;
 use connect::{Failure, Format, Settings};
 use jobs::job::{List, Loaded};
@@ -122,12 +121,7 @@ async fn create(connection: &Connection, name: &str, job: &Job) -> Result<JobRec
     if connection.get(keys::schedule(name)).await?.is_some() {
         return Err(Failure::Request(keys::name_taken(name, "schedule")));
     }
-    // Without a job service, there are no members of 0.6 either.
-    let version = connection.time().await?.map(|time| ClusterVersion(time.cluster_version));
-    let is_distinct = version.is_none_or(|version| version >= ClusterVersion::COMPACT_TASKS);
-    connection
-        .send_with_retry(&if is_distinct { job::create_distinct(name, job) } else { job::create(name, job) })
-        .await?;
+    connection.send_with_retry(&job::create_distinct(name, job, super::cluster_time::layout())).await?;
     let known = lifecycle::job(connection, name).await?;
     let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
     let other = match known.job.list == job.list {

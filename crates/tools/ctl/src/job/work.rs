@@ -17,6 +17,7 @@ use jobs::{
 };
 use sinew_client::Tally;
 use sinew_client::raw::lease::KeptLease;
+use sinew_client::raw::work_stream::WAITING;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -190,7 +191,10 @@ async fn work_for(
     let mut tally = Tally::default();
     let by_service = match arguments.direct {
         true => None,
-        false => stream::run(connection, jobs, options, arguments.run.parallel, &mut tally, streams).await,
+        false => {
+            stream::run(connection, jobs, options, arguments.run.parallel, std::future::pending(), &mut tally, streams)
+                .await
+        }
     };
     let result = match by_service {
         Some(result) => result,
@@ -326,6 +330,7 @@ impl Work {
                 }
                 return Ok(if deadline.is_some() || self.is_draining { Exit::Finished } else { Exit::NewHistory });
             }
+            self.pools.set_layout(super::cluster_time::layout());
             self.pools.set_wall_clock(now_ms().wrapping_sub(monotonic_ms()).cast_signed());
             self.roster.update(&mut self.pools, monotonic_ms());
             let effects = self.pools.poll(monotonic_ms());
@@ -540,11 +545,11 @@ impl Work {
             }
             Effect::Stalled(index, token, reason) => {
                 if self.roster.on_stalled((index, token)).is_some() {
-                    self.warnings.push(format!("{}: {reason}", worker::WAITING));
+                    self.warnings.push(format!("{WAITING}: {reason}"));
                 }
             }
-            // Only the lanes of a queue change.
-            Effect::Outdated => {}
+            // Only queues have these.
+            Effect::Outdated | Effect::Counted(..) => {}
             Effect::Warn(text) => self.warnings.push(text),
             Effect::Abort(reason) => {
                 self.fatal_error.get_or_insert(reason);

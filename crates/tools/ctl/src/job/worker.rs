@@ -28,12 +28,17 @@ use tokio::sync::Notify;
 
 use super::convert;
 use super::process::{Pipes, Process, kill_group, read_pending};
+use super::queue::duration_ms;
 use super::template::{Template, safe_name, without_line_break};
 use crate::guardian::sessions::Sessions;
 use crate::txn::changes_of;
 
 /// The exit code with which a command reports a permanent failure.
 const PERMANENT_FAILURE: i32 = 65;
+/// The exit code with which a command defers the task of a queue: `EX_TEMPFAIL` of sysexits.h.
+const DEFERRAL: i32 = 75;
+/// For how long, unless the command prints a duration.
+const DEFERRAL_MS_DEFAULT: u64 = 10_000;
 /// How much of the end of standard error is searched for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// How much of it a queue stores. The server cuts off the end of an error of more than 4 KiB.
@@ -48,9 +53,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const SIGNAL_WAIT: Duration = Duration::from_millis(200);
 /// The pause before a task is released because the worker lacks a resource.
 const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
-
-/// The warning about a full store.
-pub(super) const WAITING: &str = "results wait for space in the store, and take the place of further tasks";
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
@@ -282,11 +284,17 @@ async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -
         None => Ok(End::Released),
         Some(Captured::TooLarge) => Ok(too_large(options)),
         Some(Captured::Exited { status, output, .. }) if status.success() => {
-            let file = std::fs::File::open(&changes.0).map_err(Failure::from);
+            let file = open_changes(&changes.0, &task.stop).await.map_err(Failure::from);
             let changes =
                 file.and_then(changes_of).map_err(|failure| failure.text().unwrap_or("cannot be read").to_owned());
             let changes = changes.and_then(convert::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
             Ok(done(options, task, output, changes))
+        }
+        Some(Captured::Exited { status, output, .. }) if task.is_of_queue && status.code() == Some(DEFERRAL) => {
+            let text = String::from_utf8_lossy(&output);
+            let delay_ms = if text.trim().is_empty() { Ok(DEFERRAL_MS_DEFAULT) } else { duration_ms(text.trim()) };
+            let advice = "print a delay such as 30s, or nothing";
+            Ok(End::Deferred(delay_ms.map_err(|error| format!("exit code {DEFERRAL}: {advice} ({error})"))?))
         }
         Some(Captured::Exited { status, errors, .. }) => {
             wait_if_signalled(status).await;
@@ -295,6 +303,16 @@ async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -
                 append_details(&mut error, &errors);
             }
             Ok(End::Failed(error, status.code() == Some(PERMANENT_FAILURE)))
+        }
+    }
+}
+
+/// The command has succeeded, so a shortage of the worker must not fail its task.
+async fn open_changes(path: &Path, stop: &Stop) -> io::Result<std::fs::File> {
+    loop {
+        match std::fs::File::open(path) {
+            Err(error) if is_shortage(&error) && stop.reason().is_none() => tokio::time::sleep(SHORTAGE_PAUSE).await,
+            opened => return opened,
         }
     }
 }

@@ -164,6 +164,16 @@ const CASES: &[Case] = &[
         "Trouble         m2 cannot scrub its data: x",
     ),
     (
+        |it| placement(it).nodes[1].failing_queues = "x failed".into(),
+        " failed",
+        "Trouble         x failed; see `sinew queue list`, and the errors in `sinew queue status QUEUE`",
+    ),
+    (
+        |it| placement(it).nodes[1].unserved_queues = "x has no worker".into(),
+        " has no worker",
+        "Trouble         x has no worker; start a worker, or pause the queue; see `sinew queue list`",
+    ),
+    (
         |it| placement(it).nodes[1].certificate_expires_soon = true,
         "certificate expires soon on m2",
         "Warnings        a certificate expires soon on m2 (Jan  1 00:00:00 1970 +00:00); replace the file that the \
@@ -313,6 +323,8 @@ fn number(finding: &Finding<'_>) -> usize {
         Finding::ZonesEssential(..) => 27,
         Finding::NumbersRunningOut(..) => 28,
         Finding::DutyFailing(..) => 29,
+        Finding::TasksFailing(..) => 30,
+        Finding::QueueUnserved(..) => 31,
     }
 }
 

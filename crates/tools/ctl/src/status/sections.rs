@@ -35,6 +35,7 @@ impl Report {
                 Finding::Unreachable(_) | Finding::CutOff(_) | Finding::Rejecting(_) => {}
                 Finding::NoLeader(_) | Finding::Reported(..) => {}
                 Finding::Damaged(..) | Finding::DutyFailing(..) => trouble.push(text),
+                Finding::TasksFailing(_) | Finding::QueueUnserved(_) => trouble.push(text),
                 Finding::PartitionsLost(_) => trouble.extend(partitions(Health::Unavailable)),
                 Finding::UnderReplicated(_) => trouble.extend(partitions(Health::UnderReplicated)),
                 Finding::Alarm(it) => trouble.push(it.advice(&self.name(it.member()), diagnosis.status(it.member()))),

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
-use jobs::queue::addition::{Addition, Layout};
+use jobs::Layout;
+use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::expiry::Sweep;
 use jobs::queue::{backlog, status};
@@ -167,9 +168,9 @@ impl Orders {
 
     fn order(&mut self, record: &JobRecord, id: &str, now_ms: u64) -> Vec<Op> {
         let delay_ms = if self.prng.below(4) == 0 { self.prng.below(DELAY_MS_MAX) } else { 0 };
-        let addition = Addition { id: id.to_owned(), payload: key(ORDERS, id), delay_ms };
+        let addition = Addition { id: id.to_owned(), payload: key(ORDERS, id), delay_ms, ..Addition::default() };
         // As during an upgrade, or for large payloads.
-        let layout = if self.prng.below(4) == 0 { Layout::General } else { Layout::Compact };
+        let layout = if self.prng.below(4) == 0 { Layout::Version6 } else { Layout::Version7 };
         let step = addition.step(record, layout, now_ms).expect("the addition is valid");
         vec![txn::put(key(ORDERS, id), Bytes::new()), Op::Txn(step)]
     }
@@ -178,7 +179,7 @@ impl Orders {
 /// Creates the queue unless it exists.
 pub(super) fn creation(name: &str) -> Txn {
     let settings = Settings { tries: 1000, pause_ms: 200, lanes: 2, ..Settings::default() };
-    definition::open(name, None, &settings, Layout::Compact, 0)
+    definition::open(name, None, &settings, Layout::Version7, 0)
         .expect("the settings are valid")
         .expect("a new queue is written")
 }

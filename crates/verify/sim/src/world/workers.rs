@@ -402,8 +402,15 @@ impl Work {
             }
             Purpose::ReaperScan(known) => {
                 let Some((_, result)) = done(&reply) else { return };
-                let steps =
-                    reaper::steps(&known, &reaper::Jobs::new(), result, reaper::Space::Ample, now_ms, &mut self.prng);
+                let steps = reaper::steps(
+                    &known,
+                    &reaper::Jobs::new(),
+                    result,
+                    reaper::Space::Ample,
+                    jobs::Layout::Version7,
+                    now_ms,
+                    &mut self.prng,
+                );
                 for step in steps.map_err(|damaged| context.fail(damaged.to_string())).unwrap_or_default() {
                     self.send(context, process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
                 }
@@ -537,6 +544,7 @@ impl Work {
                 }
             }
             Effect::Warn(text) | Effect::Abort(text) => context.fail(text),
+            Effect::Counted(..) => {}
             other @ (Effect::Stalled(..) | Effect::Outdated) => context.fail(format!("{other:?}")),
             Effect::Ended(_) => self.processes[process].is_over = true,
         }

@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 
 use base::Revision;
+use jobs::Layout;
 use jobs::keys::{self, Group};
-use jobs::queue::addition::{Addition, Layout};
+use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::status::{self, TaskStatus};
 use jobs::queue::{backlog, expiry};
@@ -31,7 +32,7 @@ impl World {
             ..Settings::default()
         };
         world.store.apply(
-            definition::open(NAME, None, &settings, Layout::Compact, world.now).expect("valid").expect("a new queue"),
+            definition::open(NAME, None, &settings, Layout::Version7, world.now).expect("valid").expect("a new queue"),
         );
         for _ in 0..=seed % 3 {
             world.start();
@@ -80,18 +81,19 @@ impl World {
     fn add_task(&mut self) {
         let delay_ms = self.prng.below(2) * self.prng.below(2000);
         let now_ms = self.now - 1000 + self.prng.below(2000);
-        let layout = if self.prng.below(4) == 0 { Layout::General } else { Layout::Compact };
-        let step = Addition { id: id(self.tasks), payload: "".into(), delay_ms }.step(&self.record(), layout, now_ms);
+        let layout = if self.prng.below(4) == 0 { Layout::Version6 } else { Layout::Version7 };
+        let step =
+            Addition { id: id(self.tasks), delay_ms, ..Addition::default() }.step(&self.record(), layout, now_ms);
         self.store.apply(step.expect("valid"));
         self.tasks += 1;
     }
 
-    fn task_status(&mut self, number: u32) -> Option<TaskStatus> {
+    pub(super) fn task_status(&mut self, number: u32) -> Option<TaskStatus> {
         status::Lookup::new(&self.record(), &id(number)).run(|read| self.store.apply(read)).expect("readable")
     }
 
     /// Runs the events of a period, except for further faults of processes.
-    fn advance(&mut self, period_ms: u64) {
+    pub(super) fn advance(&mut self, period_ms: u64) {
         let end = self.now + period_ms;
         self.notify();
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end) {
@@ -123,7 +125,7 @@ impl World {
         }
     }
 
-    fn drain(&mut self) -> Result<(), String> {
+    pub(super) fn drain(&mut self) -> Result<(), String> {
         let deadline = self.now + DRAIN_TIMEOUT_MS;
         loop {
             let record = self.record();
@@ -163,7 +165,7 @@ impl World {
     }
 
     /// Cancels the failed tasks and expires all, which must leave only the two keys of each lane.
-    fn check_expiry(&mut self) -> Result<(), String> {
+    pub(super) fn check_expiry(&mut self) -> Result<(), String> {
         let record = self.record();
         // The last shared claims are closed by their pools, or by the reaper.
         self.advance(2 * record.job.rules.timeout_ms);
@@ -187,6 +189,6 @@ impl World {
     }
 }
 
-fn id(number: u32) -> String {
+pub(super) fn id(number: u32) -> String {
     format!("task-{number}")
 }

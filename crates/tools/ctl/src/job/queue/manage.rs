@@ -46,6 +46,9 @@ pub(super) struct CreateArgs {
     /// [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=16))]
     lanes: Option<u32>,
+    /// Maximum number of tasks that run at a time, across all workers; 0 means any number [default: 0]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(0..=10_000))]
+    limit: Option<u32>,
 }
 
 /// Runs `queue create`.
@@ -62,20 +65,23 @@ pub(super) async fn create(
         keep_ms: arguments.keep.unwrap_or_default(),
         capacity: arguments.capacity.unwrap_or_default(),
         lanes: arguments.lanes.unwrap_or_default(),
+        limit: arguments.limit,
     };
     let current = Service::new(settings).open(queue, requested).await?;
-    let pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes } = current;
+    let pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes, limit } = current;
+    let limit = limit.unwrap_or(0);
     if settings.style.format == Format::Json {
         let line = json!({
             "queue": queue, "tries": tries, "pause_ms": pause_ms, "timeout_ms": timeout_ms, "keep_ms": keep_ms,
-            "capacity": capacity, "lanes": lanes,
+            "capacity": capacity, "lanes": lanes, "limit": limit,
         });
         return Ok(writeln!(streams.out, "{line}")?);
     }
     let [pause, timeout, keep] =
         [pause_ms, timeout_ms, keep_ms].map(|ms| SignedDuration::from_millis(ms.cast_signed()));
     let times = format!("pause {pause:#}, timeout {timeout:#}, keep {keep:#}");
-    Ok(writeln!(streams.out, "{queue}: tries {tries}, {times}, capacity {capacity}, lanes {lanes}")?)
+    let limit = if limit > 0 { format!(", limit {limit}") } else { String::new() };
+    Ok(writeln!(streams.out, "{queue}: tries {tries}, {times}, capacity {capacity}, lanes {lanes}{limit}")?)
 }
 
 /// Applies `control`, waits until it is complete, and prints the state of the queue.
@@ -111,7 +117,7 @@ pub(super) async fn change(
     Ok(())
 }
 
-fn positive_ms(text: &str) -> Result<u64, String> {
+pub(super) fn positive_ms(text: &str) -> Result<u64, String> {
     match duration_ms(text)? {
         0 => Err("must be greater than zero".to_owned()),
         ms => Ok(ms),

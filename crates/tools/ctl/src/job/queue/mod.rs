@@ -1,19 +1,21 @@
 //! `sinew queue`: jobs that stay open, and whose tasks are added one at a time.
 //!
 //! `service` sends the requests. `manage` creates and changes whole queues, `tasks` adds and changes single tasks, and
-//! `status` prints both.
+//! `status` prints both. `schedule` adds tasks periodically.
 
 mod manage;
+mod schedule;
 mod service;
 mod status;
 mod tasks;
 mod work;
 
 use api::sinew::v1::change_tasks_request::Action;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use connect::{Failure, Format, Settings};
 use jobs::Control;
 
+pub(super) use self::service::duration_ms;
 use crate::streams::Streams;
 
 /// Arguments of `queue`.
@@ -42,18 +44,22 @@ enum QueueCommand {
     Add(tasks::AddArgs),
     /// Start a worker that runs a command for each task
     Work(work::WorkArgs),
-    /// Show the backlog of a queue, or the state and the last error of a task
+    /// Add a task periodically, or list or remove such schedules
+    Schedule(schedule::ScheduleArgs),
+    /// Show the backlog and the most frequent errors of a queue, or the state and the last error of a task
     Status(StatusArgs),
     /// List all queues with their backlogs
     List,
     /// Wait for a task and print its result; exit code 1 if it failed or was cancelled
     #[command(after_help = "Waits without a limit, unless --command-timeout is given.")]
     Result(TaskArgs),
+    /// List the tasks with their times, workers and errors
+    Tasks(TasksArgs),
     /// List the failed tasks with their errors
     Failed(NameArgs),
-    /// Cancel a task that is not committed, or all failed ones
+    /// Cancel a task that is not committed, or all in one state
     Cancel(CancelArgs),
-    /// Make a failed, cancelled or delayed task ready, or all that have failed or wait in a backoff
+    /// Make a failed, cancelled or delayed task ready, or all in one state
     Retry(RetryArgs),
     /// Pause a queue: tasks can be added and running ones continue, but no new ones start
     Pause(NameArgs),
@@ -86,30 +92,42 @@ struct StatusArgs {
 }
 
 #[derive(Debug, Args)]
+struct TasksArgs {
+    /// Name of the queue
+    queue: String,
+    /// List only these tasks; the retrying ones are those that are delayed and have used up an attempt
+    #[arg(long, value_parser = ["ready", "delayed", "retrying", "running", "committed", "failed", "cancelled"])]
+    state: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("tasks").required(true).args(["id", "state", "all"])))]
 struct CancelArgs {
     /// Name of the queue
     queue: String,
     /// ID of the task
-    #[arg(required_unless_present = "failed")]
     id: Option<String>,
-    /// Cancel all failed tasks, so that they expire
-    #[arg(long, conflicts_with = "id")]
-    failed: bool,
+    /// Cancel all tasks in this state, so that they expire
+    #[arg(long, value_parser = ["ready", "delayed", "retrying", "failed"])]
+    state: Option<String>,
+    /// Cancel all ready, delayed and failed tasks
+    #[arg(long)]
+    all: bool,
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("tasks").required(true).args(["id", "state", "failed"])))]
 struct RetryArgs {
     /// Name of the queue
     queue: String,
     /// ID of the task
-    #[arg(required_unless_present_any = ["failed", "now"])]
     id: Option<String>,
-    /// Retry all failed tasks
-    #[arg(long, conflicts_with = "id")]
+    /// Retry all tasks in this state
+    #[arg(long, value_parser = ["delayed", "retrying", "failed", "cancelled"])]
+    state: Option<String>,
+    /// Let the cluster retry all failed tasks; no task starts until it has finished
+    #[arg(long)]
     failed: bool,
-    /// Retry all tasks that wait in a backoff
-    #[arg(long, conflicts_with_all = ["id", "failed"])]
-    now: bool,
 }
 
 /// Runs `queue`.
@@ -123,17 +141,21 @@ pub(crate) async fn run(arguments: &QueueArgs, settings: &Settings, streams: &mu
         QueueCommand::Work(arguments) => work::run(arguments, settings, streams).await,
         QueueCommand::Status(StatusArgs { queue, id: None }) => status::backlog(queue, settings, streams).await,
         QueueCommand::Status(StatusArgs { queue, id: Some(id) }) => status::task(queue, id, settings, streams).await,
+        QueueCommand::Schedule(arguments) => schedule::run(arguments, settings, streams).await,
+        QueueCommand::Tasks(TasksArgs { queue, state }) => {
+            status::tasks(queue, state.as_deref().unwrap_or_default(), settings, streams).await
+        }
         QueueCommand::List => status::list(settings, streams).await,
         QueueCommand::Result(TaskArgs { queue, id }) => status::result(queue, id, settings, streams).await,
         QueueCommand::Failed(NameArgs { queue }) => status::failed(queue, settings, streams).await,
         QueueCommand::Cancel(CancelArgs { queue, id: Some(id), .. }) => {
             tasks::cancel(queue, id, settings, streams).await
         }
-        QueueCommand::Cancel(CancelArgs { queue, id: None, .. }) => {
-            tasks::change_all(queue, Action::CancelFailed, settings, streams).await
+        QueueCommand::Cancel(CancelArgs { queue, state, .. }) => {
+            tasks::change_all(queue, Action::Cancel, state.as_deref().unwrap_or_default(), settings, streams).await
         }
-        QueueCommand::Retry(RetryArgs { queue, now: true, .. }) => {
-            tasks::change_all(queue, Action::RetryNow, settings, streams).await
+        QueueCommand::Retry(RetryArgs { queue, state: Some(state), .. }) => {
+            tasks::change_all(queue, Action::Retry, state, settings, streams).await
         }
         QueueCommand::Retry(RetryArgs { queue, id: Some(id), .. }) => tasks::retry(queue, id, settings, streams).await,
         QueueCommand::Retry(RetryArgs { queue, id: None, .. }) => {

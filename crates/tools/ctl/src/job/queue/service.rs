@@ -4,10 +4,11 @@
 
 use api::ErrorCode;
 use api::sinew::v1 as pb;
+use api::sinew::v1::change_tasks_request::Action;
 use connect::client::UnaryRequest;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings};
-use sinew_client::raw::{Call, CallError, Connection, Kind, additions, require_leader};
+use sinew_client::raw::{Call, CallError, Connection, Kind, additions, queues, require_leader};
 use tonic::Code;
 
 /// A connection that is opened on first use.
@@ -29,18 +30,27 @@ impl Service {
 
     /// Sends a write. `advice` is for an unknown outcome.
     pub(super) async fn write<M: UnaryRequest>(&self, request: M, advice: &str) -> Result<M::Response, Failure> {
-        match self.connection.call(&self.options(Kind::Write), request).await {
-            Err(error) if error.may_be_applied => {
-                Err(Failure::from(error).map_text(|text| format!("{text}; the outcome is unknown: {advice}")))
-            }
-            result => result.map_err(failure),
-        }
+        self.connection.call(&self.options(Kind::Write), request).await.map_err(|error| write_failure(error, advice))
+    }
+
+    /// Cancels or retries the tasks in a state, and returns their number.
+    pub(super) async fn change_all(&self, queue: &str, action: Action, state: &str) -> Result<u64, Failure> {
+        let changed = queues::change_all(&self.connection, &self.options(Kind::Write), queue, action, state).await;
+        changed.map_err(|error| write_failure(error, "repeat the command"))
+    }
+
+    /// Waits until no task is ready or running, also through outages.
+    pub(super) async fn emptied(&self, queue: &str) -> Result<(), Failure> {
+        let call = Call { timeout: None, ..self.options(Kind::Read) };
+        queues::emptied(&self.connection, &call, queue).await.map_err(failure)
     }
 
     /// Creates or configures a queue, and returns all its settings.
     pub(super) async fn open(&self, queue: &str, settings: pb::QueueSettings) -> Result<pb::QueueSettings, Failure> {
         let request = pb::OpenQueueRequest { queue: queue.to_owned(), settings: Some(settings) };
-        Ok(self.read(request).await?.settings.unwrap_or_default())
+        let current = self.read(request).await?.settings.unwrap_or_default();
+        queues::check_applied(&settings, &current).map_err(|reason| Failure::Request(reason.to_owned()))?;
+        Ok(current)
     }
 
     pub(super) async fn backlog(&self, queue: &str) -> Result<pb::QueueBacklog, Failure> {
@@ -80,9 +90,16 @@ impl Service {
 }
 
 /// Parses a duration into milliseconds. It rounds up, because 0 stands for a setting that is not given.
-pub(super) fn duration_ms(text: &str) -> Result<u64, String> {
+pub(in crate::job) fn duration_ms(text: &str) -> Result<u64, String> {
     let micros = connect::flags::duration(text)?.as_micros();
     Ok(u64::try_from(micros.div_ceil(1000)).unwrap_or(u64::MAX))
+}
+
+fn write_failure(error: CallError, advice: &str) -> Failure {
+    if !error.may_be_applied {
+        return failure(error);
+    }
+    Failure::from(error).map_text(|text| format!("{text}; the outcome is unknown: {advice}"))
 }
 
 /// A refusal is a sentence for the user, so its code is not shown.

@@ -1,7 +1,7 @@
 //! `queue add`, `cancel` and `retry`: the writes of tasks.
 
-use std::ffi::OsString;
-use std::io::Read;
+use std::ffi::{OsStr, OsString};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::request_op::Request;
@@ -9,8 +9,10 @@ use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{RequestOp, TxnRequest};
 use api::sinew::v1 as pb;
 use api::sinew::v1::change_tasks_request::Action;
+use api::sinew::v1::task_addition;
 use bytes::Bytes;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use connect::{Failure, Format, Settings};
 use jobs::keys::Group;
 use jobs::queue::addition::PAYLOAD_BYTES_MAX;
@@ -30,6 +32,7 @@ const BATCH_TASKS_MAX: usize = 50;
 #[command(after_help = "Examples:
   sinew queue add mail ann@example.com
   sinew queue add mail ann@example.com --id reminder-ann --delay 24h
+  sinew queue add sync vm-7 --id vm-7 --replace --key tenant-1
   sinew queue add thumbnails < photo.jpg
   sinew queue add orders -f orders.jsonl")]
 pub(super) struct AddArgs {
@@ -48,28 +51,47 @@ pub(super) struct AddArgs {
     /// Do not start the task before this time has passed
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     delay: Option<u64>,
+    /// Run only one task with this key at a time
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// Take the place of the task with this ID, in any state; if that is running, after its run
+    #[arg(long, requires = "id")]
+    replace: bool,
 }
 
 /// Runs `queue add`.
 pub(super) async fn add(arguments: &AddArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let id = arguments.id.clone().unwrap_or_else(additions::new_id);
-    let tasks: Vec<(String, Bytes)> = match (&arguments.file, &arguments.payload) {
-        (Some(file), _) => (0..).map(|number| format!("{id}-{number:08}")).zip(read_payloads(file, streams)?).collect(),
-        (None, Some(payload)) if payload != "-" => vec![(id.clone(), payload.as_encoded_bytes().to_vec().into())],
-        (None, _) => vec![(id.clone(), read_payload(streams.input)?.into())],
+    let task = |id: String, payload: Bytes, key: Option<String>| pb::TaskAddition {
+        queue: arguments.queue.clone(),
+        id,
+        payload,
+        delay_ms: arguments.delay.unwrap_or_default(),
+        key: key.or_else(|| arguments.key.clone()).unwrap_or_default(),
+        action: if arguments.replace { task_addition::Action::Replace } else { task_addition::Action::Add }.into(),
+    };
+    let tasks: Vec<pb::TaskAddition> = match &arguments.file {
+        Some(file) => {
+            let numbered = read_file(file, streams)?.into_iter().enumerate();
+            numbered.map(|(number, line)| task(format!("{id}-{number:08}"), line.payload, line.key)).collect()
+        }
+        None => vec![task(id.clone(), payload_of(arguments.payload.as_deref(), streams)?, None)],
     };
     let queue = &arguments.queue;
     let service = Service::new(settings);
-    let advice = format!("repeat the command with --id {id:?}, which cannot add a task twice");
+    let advice = match arguments.replace {
+        true => "repeat the command, after which a task may run once more".to_owned(),
+        false => format!("repeat the command with --id {id:?}, which cannot add a task twice"),
+    };
     let mut rest = &tasks[..];
     while !rest.is_empty() {
         let has_added = rest.len() < tasks.len();
         let batch = rest.split_off(..batch_length(rest)).expect("a batch is a part of the tasks");
-        let added = add_batch(&service, arguments, batch, &advice).await.map_err(|failure| match has_added {
+        let added = add_batch(&service, batch, &advice).await.map_err(|failure| match has_added {
             true => failure.map_text(|text| format!("{text}; the listed tasks were added: to add the rest, {advice}")),
             false => failure,
         })?;
-        for ((id, _), is_added) in batch.iter().zip(added) {
+        for (pb::TaskAddition { id, .. }, is_added) in batch.iter().zip(added) {
             if settings.style.format == Format::Json {
                 writeln!(streams.out, "{}", json!({"queue": queue, "id": id, "added": is_added}))?;
                 continue;
@@ -84,27 +106,18 @@ pub(super) async fn add(arguments: &AddArgs, settings: &Settings, streams: &mut 
 }
 
 /// How many of these tasks fit into one request.
-fn batch_length(tasks: &[(String, Bytes)]) -> usize {
+fn batch_length(tasks: &[pb::TaskAddition]) -> usize {
     let mut bytes = 0;
-    let fitting = tasks.iter().take(BATCH_TASKS_MAX).take_while(|(_, payload)| {
-        bytes += payload.len();
+    let fitting = tasks.iter().take(BATCH_TASKS_MAX).take_while(|task| {
+        bytes += task.payload.len();
         bytes <= PAYLOAD_BYTES_MAX
     });
     fitting.count().max(1)
 }
 
 /// Adds tasks in one transaction, and returns whether each was new.
-async fn add_batch(
-    service: &Service,
-    AddArgs { queue, delay, .. }: &AddArgs,
-    tasks: &[(String, Bytes)],
-    advice: &str,
-) -> Result<Vec<bool>, Failure> {
-    let delay_ms = delay.unwrap_or_default();
-    let put = |(id, payload): &(String, Bytes)| {
-        let addition = pb::TaskAddition { queue: queue.clone(), id: id.clone(), payload: payload.clone(), delay_ms };
-        RequestOp { request: Some(Request::RequestPut(additions::put(&addition))) }
-    };
+async fn add_batch(service: &Service, tasks: &[pb::TaskAddition], advice: &str) -> Result<Vec<bool>, Failure> {
+    let put = |task| RequestOp { request: Some(Request::RequestPut(additions::put(task))) };
     let request = TxnRequest { success: tasks.iter().map(put).collect(), ..Default::default() };
     let steps = service.write(request, advice).await?.responses.into_iter().filter_map(|op| match op.response {
         Some(Response::ResponseTxn(step)) => Some(step.succeeded),
@@ -147,53 +160,48 @@ pub(super) async fn retry(
     show_state(queue, id, &state, settings, streams)
 }
 
-/// Runs `queue cancel --failed` or `queue retry --now`.
+/// Runs `queue cancel` or `queue retry` for the tasks in a state, or in any if it is empty.
 pub(super) async fn change_all(
     queue: &str,
     action: Action,
+    state: &str,
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let service = Service::new(settings);
-    let mut request = pb::ChangeTasksRequest { queue: queue.to_owned(), action: action.into(), ..Default::default() };
-    let mut changed = 0;
-    loop {
-        let page = service.write(request.clone(), "repeat the command").await?;
-        changed += page.changed;
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
-    }
-    let state = if action == Action::CancelFailed { Group::Cancelled } else { Group::Ready }.name();
+    let changed = Service::new(settings).change_all(queue, action, state).await?;
+    let state = if action == Action::Cancel { Group::Cancelled } else { Group::Ready }.name();
     if settings.style.format == Format::Json {
         return Ok(writeln!(streams.out, "{}", json!({"queue": queue, "changed": changed, "state": state}))?);
     }
     Ok(writeln!(streams.out, "{queue}: {changed} now {state}")?)
 }
 
-fn read_payload(input: &mut dyn Read) -> Result<Vec<u8>, Failure> {
+/// A payload from the command line, or from standard input if it is missing or `-`.
+pub(super) fn payload_of(argument: Option<&OsStr>, streams: &mut Streams<'_>) -> Result<Bytes, Failure> {
+    if let Some(payload) = argument.filter(|payload| *payload != "-") {
+        return Ok(Bytes::copy_from_slice(payload.as_encoded_bytes()));
+    }
     let mut payload = Vec::new();
-    input.take(PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut payload)?;
+    streams.input.take(PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut payload)?;
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Failure::Usage(format!(
             "the payload has more than {PAYLOAD_BYTES_MAX} bytes; store it elsewhere and add a reference"
         )));
     }
-    Ok(payload)
+    Ok(payload.into())
 }
 
-fn read_payloads(file: &Path, streams: &mut Streams<'_>) -> Result<Vec<Bytes>, Failure> {
+fn read_file(file: &Path, streams: &mut Streams<'_>) -> Result<Vec<jobs::Task>, Failure> {
     let from = file.display().to_string();
     let tasks = read_tasks(&SourceArgs::bytes(file, streams)?, PAYLOAD_BYTES_MAX, &from)?;
-    if let Some(at) = tasks.iter().position(|task| task.target.is_some() || task.key.is_some() || task.priority != 0) {
+    if let Some(at) = tasks.iter().position(|task| task.target.is_some() || task.priority != 0) {
         return Err(Failure::Usage(format!(
-            "task {} of {from} has a target, a key or a priority, which only jobs support, and nothing was added: \
+            "task {} of {from} has a target or a priority, which only jobs support, and nothing was added: \
              put those fields into its \"payload\"",
             at + 1
         )));
     }
-    Ok(tasks.into_iter().map(|task| task.payload).collect())
+    Ok(tasks)
 }
 
 fn show_state(

@@ -16,7 +16,8 @@ use crate::streams::Streams;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The command receives the task's payload on standard input. If it exits with 0, its standard output
-is the result. Exit code 65 fails the task permanently; after any other, the task is retried.
+is the result. Exit code 65 fails the task permanently. 75 defers it without using up an attempt,
+by the duration on standard output or else by 10s. After any other, the task is retried.
 Placeholders and environment variables are those of `sinew job work`, with QUEUE/ID as the task ID.
 Producers choose that ID, so its characters outside a plain word are percent-encoded.
 
@@ -32,6 +33,9 @@ Examples:
 pub(super) struct WorkArgs {
     /// Name of the queue; it is created if it does not exist
     queue: String,
+    /// Exit once no task is ready or running
+    #[arg(long)]
+    until_empty: bool,
     #[command(flatten)]
     run: CommandArgs,
 }
@@ -40,12 +44,22 @@ pub(super) struct WorkArgs {
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let queue = &arguments.queue;
     let options = arguments.run.options(settings, streams)?;
-    Service::new(settings).open(queue, pb::QueueSettings::default()).await?;
+    let service = Service::new(settings);
+    service.open(queue, pb::QueueSettings::default()).await?;
     let connection = Connection::new(settings);
     let queues = [lifecycle::record(&connection, queue).await?];
     writeln!(streams.err, "{queue}: waiting for tasks")?;
     let mut tally = Tally::default();
-    let result = stream::run(&connection, &queues, &options, arguments.run.parallel, &mut tally, streams).await;
+    let mut emptied = Ok(());
+    let is_done = async {
+        if !arguments.until_empty {
+            std::future::pending::<()>().await;
+        }
+        emptied = service.emptied(queue).await;
+    };
+    let result =
+        stream::run(&connection, &queues, &options, arguments.run.parallel, is_done, &mut tally, streams).await;
     writeln!(streams.err, "{tally}")?;
+    emptied?;
     result.unwrap_or_else(|| Err(Failure::Request(additions::UNSUPPORTED.to_owned())))
 }
