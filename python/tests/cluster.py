@@ -113,11 +113,15 @@ class Cluster:
 
     def started_calls(self, *methods: str) -> int:
         """How many calls of these gRPC methods the first member has received."""
+        return self.grpc_total("grpc_server_started_total", *methods)
+
+    def grpc_total(self, metric: str, *methods: str) -> int:
+        """The sum of the first member's metrics with this prefix, for these gRPC methods."""
         with closing(HTTPConnection(self.monitors[0], timeout=TIMEOUT_SECONDS)) as connection:
             connection.request("GET", "/metrics")
             lines = connection.getresponse().read().decode().splitlines()
-        started = [line for line in lines if line.startswith("grpc_server_started_total")]
-        return sum(int(line.split()[-1]) for line in started for name in methods if f'grpc_method="{name}"' in line)
+        found = [line for line in lines if line.startswith(metric)]
+        return sum(int(line.split()[-1]) for line in found for name in methods if f'grpc_method="{name}"' in line)
 
     def identity(self, member: int) -> list[str]:
         """The flags that `serve` and `snapshot restore` share."""

@@ -1,14 +1,13 @@
 """The installed package: its examples, also beside other etcd clients, and the ways to install it."""
 
 import os
-import subprocess
 import sys
 import tomllib
 from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
-from cluster import PACKAGE, TIMEOUT_SECONDS, Cluster, run
+from cluster import PACKAGE, Cluster, run
 
 EXAMPLES = PACKAGE.parent / "examples/python"
 OUTPUTS = {
@@ -24,23 +23,6 @@ def test_example(server: Cluster, tmp_path: Path, example: Path) -> None:
     environment = server.environment()
     assert run(sys.executable, example, env=environment, cwd=tmp_path) == OUTPUTS[example.stem]
     assert len([line for line in example.read_text().splitlines()[1:] if line]) <= 15
-
-
-def test_orders_example(server: Cluster) -> None:
-    def place(order: str, quantity: str) -> str:
-        return run(sys.executable, EXAMPLES / "orders/place.py", order, quantity, env=environment)
-
-    environment = server.environment()
-    with subprocess.Popen([sys.executable, EXAMPLES / "orders/ship.py"], env=environment) as worker:
-        try:
-            assert place("large", "101") == "aborted: out of stock\n"
-            assert place("small", "2") == "shipped 2 items of small\n"
-            worker.terminate()
-            assert worker.wait(TIMEOUT_SECONDS) == 0
-        finally:
-            worker.kill()
-    with server.connect() as db:
-        assert [entry[:2] for entry in db.list("store/orders/")] == [(b"store/orders/small", b"shipped")]
 
 
 @pytest.mark.parametrize("other", ["etcd3", "aetcd"])

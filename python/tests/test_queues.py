@@ -99,7 +99,7 @@ def test_repeated_addition_is_harmless_only_with_the_same_payload(db: Client) ->
     with pytest.raises(sinew.TaskExists):
         db.transact(correct)
     assert db.get("chained/sent") is None
-    assert (queue.retry_now(), queue.cancel_failed()) == (0, 1)
+    assert (queue.retry_all("retrying"), queue.cancel_all("failed")) == (0, 1)
     assert queue.backlog() == (0, 0, 0, 0, 0)
 
 

@@ -1,7 +1,9 @@
 """The client for Sinew. Start with `connect`; the manual is docs/python.md in Sinew's repository."""
 
 from ._aio import AsyncClient, AsyncHeld
+from ._aio_queues import AsyncQueue
 from ._aio_transaction import AsyncTransaction
+from ._aio_worker import AsyncWorker
 from ._cache import Cache
 from ._changes import Changes
 from ._client import Client, Held
@@ -33,10 +35,13 @@ from ._jobs import Job, JobSettings, NewTask, Progress
 from ._keys import KeyValue
 from ._lease import Lease
 from ._observer import Observer
-from ._queued_task import QueuedTask, TaskStatus
-from ._queues import Backlog, Queue, QueueSettings
+from ._queue_base import QueueSettings
+from ._queue_reports import Backlog, Schedule, TaskStatus
+from ._queue_worker import QueueWorker
+from ._queued_task import AsyncQueuedTask, QueuedTask
+from ._queues import Queue
 from ._registration import Registration
-from ._task import PermanentFailure, Task
+from ._task import AsyncTask, Later, PermanentFailure, Task
 from ._transaction import Transaction
 from ._watch import AsyncWatch, Event, Watch
 
@@ -44,8 +49,12 @@ __all__ = [
     "AlreadyCommitted",
     "AsyncClient",
     "AsyncHeld",
+    "AsyncQueue",
+    "AsyncQueuedTask",
+    "AsyncTask",
     "AsyncTransaction",
     "AsyncWatch",
+    "AsyncWorker",
     "BYTES",
     "Backlog",
     "Cache",
@@ -66,6 +75,7 @@ __all__ = [
     "JobFailed",
     "JobSettings",
     "KeyValue",
+    "Later",
     "Lease",
     "LeaseLost",
     "NewTask",
@@ -76,8 +86,10 @@ __all__ = [
     "Queue",
     "QueueFull",
     "QueueSettings",
+    "QueueWorker",
     "QueuedTask",
     "Registration",
+    "Schedule",
     "Task",
     "TaskCancelled",
     "TaskExists",

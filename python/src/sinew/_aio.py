@@ -2,17 +2,20 @@
 
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Self, SupportsInt, TypeVar
+from typing import Any, Self, SupportsInt, TypeVar, Unpack
 
 from . import _aio_transaction, _core, _registration
+from ._aio_queues import AsyncQueue
 from ._aio_transaction import AsyncTransaction, AsyncTransactor
 from ._awaiting import Opening, complete, completion, release
 from ._cache import Cache
+from ._codecs import BYTES, Codec
 from ._connection import Handle
 from ._errors import Closed
 from ._keys import Data, KeyValue, Selection, encode, key_value, key_values
 from ._lock import Lock
 from ._observer import Observer
+from ._queue_base import QueueSettings
 from ._registration import Registration
 from ._watch import AsyncWatch
 
@@ -36,14 +39,14 @@ class AsyncClient(AsyncTransactor):
         return key_value(await complete(self._handle.core.entry(key, revision)))
 
     def list(
-        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
     ) -> AsyncIterator[KeyValue]:
-        return self._iterate((prefix, None, limit, reverse), revision)
+        return self._iterate((prefix, None, limit, reverse, after), revision)
 
     def range(
-        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
     ) -> AsyncIterator[KeyValue]:
-        return self._iterate((start, encode(end), limit, reverse), revision)
+        return self._iterate((start, encode(end), limit, reverse, after), revision)
 
     async def count(self, prefix: Data, *, revision: int = 0) -> int:
         return await complete(self._handle.core.count(prefix, revision))
@@ -84,6 +87,11 @@ class AsyncClient(AsyncTransactor):
         return _opening(
             lambda: _registration.start(self._handle, key, value, ttl), lambda core: Registration(core, key)
         )
+
+    async def queue(self, name: str, *, codec: Codec = BYTES, **settings: Unpack[QueueSettings]) -> AsyncQueue:
+        queue = AsyncQueue(self._handle, name, codec)
+        await complete(queue._open(settings))
+        return queue
 
     async def _transact(self, function: Callable[[AsyncTransaction], Coroutine[Any, Any, T]]) -> T:
         return await _aio_transaction.run(self._handle, function)

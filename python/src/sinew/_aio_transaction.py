@@ -47,7 +47,7 @@ class AsyncTransactor(ABC):
                 return result
             raise TypeError("this transaction would run after its commit: pass an async def function without yield")
 
-        if _is_async(function):
+        if is_async(function):
             return await self._transact(lambda tx: function(tx, *args, **kwargs))
         return await self._transact(lambda tx: call_in_thread(lambda: call_blocking(tx._blocking), tx._timeout))
 
@@ -102,9 +102,9 @@ async def run(handle: Handle, function: Callable[[AsyncTransaction], Coroutine[A
             return result
 
 
-def _is_async(function: Callable[..., Any]) -> bool:
+def is_async(function: Callable[..., Any]) -> bool:
     """Also recognizes a coroutine function behind decorators such as `transactional`."""
     function = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
     if isinstance(function, partial):
-        return _is_async(function.func)
+        return is_async(function.func)
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)

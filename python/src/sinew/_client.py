@@ -17,7 +17,8 @@ from ._lease import Lease
 from ._lock import Lock
 from ._observer import Observer
 from ._options import Ack, CommitProtocol, Isolation
-from ._queues import Queue, QueueSettings
+from ._queue_base import QueueSettings
+from ._queues import Queue
 from ._registration import Registration
 from ._signals import stopping_on_sigterm
 from ._task import Handler
@@ -80,16 +81,19 @@ class Client:
         return key_value(finish(self._handle.core.entry(key, revision)))
 
     def list(
-        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
     ) -> Iterator[KeyValue]:
-        """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances."""
-        return self._iterate((prefix, None, limit, reverse), revision)
+        """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances.
+
+        `after` continues an earlier list, whose last key it is.
+        """
+        return self._iterate((prefix, None, limit, reverse, after), revision)
 
     def range(
-        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
     ) -> Iterator[KeyValue]:
         """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
-        return self._iterate((start, encode(end), limit, reverse), revision)
+        return self._iterate((start, encode(end), limit, reverse, after), revision)
 
     def count(self, prefix: Data, *, revision: int = 0) -> int:
         """The number of keys with a prefix. They are not transferred."""
@@ -192,7 +196,7 @@ class Client:
     def queue(self, name: str, *, codec: Codec = BYTES, **settings: Unpack[QueueSettings]) -> Queue:
         """Creates a queue unless it exists, and applies the given settings. `codec` converts payloads and results."""
         queue = Queue(self._handle, name, codec)
-        queue._open(settings)
+        finish(queue._open(settings))
         return queue
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ from typing import NamedTuple, TypeAlias
 # A key or a value. Text is encoded as UTF-8.
 Data: TypeAlias = str | bytes
 # The keys of a list: a prefix or a start, the end of a range, the limit, and whether the order is reversed.
-Selection: TypeAlias = tuple[Data, Data | None, int | None, bool]
+Selection: TypeAlias = tuple[Data, Data | None, int | None, bool, Data | None]
 # The fields of a `KeyValue`.
 Entry: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 

@@ -4,12 +4,17 @@ Invariant: a task is charged for the death of a child only if it was sent to tha
 the worker instead.
 """
 
+import asyncio
 import atexit
 import math
 import queue
 import threading
 import time
+from collections.abc import Callable
+from typing import Any, Self
 
+from ._aio_transaction import is_async
+from ._aio_worker import AsyncWorker
 from ._codecs import Codec
 from ._connection import Handle
 from ._logs import log
@@ -19,25 +24,67 @@ from ._task import Failed, QueueHandler, Report, Task
 from ._worker import STOP_POLL_INTERVAL_SECONDS, Worker
 
 
-def work(
+def prepare(
     handle: Handle,
     name: str,
     codec: Codec,
-    handler: QueueHandler,
+    handler: Callable[[Any], Any],
     parallel: int,
     processes: int,
-    stop: threading.Event | None,
-) -> None:
-    """Runs tasks until the queue is removed, or until `stop` is set and the running tasks are reported."""
+    stop: threading.Event,
+) -> Callable[[], None]:
+    """A function that runs tasks until the queue is removed, or until `stop` is set and the runs are reported."""
     if parallel < 1 or processes < 0:
         raise ValueError(f"parallel must be at least 1, and processes at least 0, not {parallel} and {processes}")
     if processes and parallel > 1:
         raise ValueError("pass either parallel for threads or processes: a process runs one task at a time")
-    stop = stop or threading.Event()
+    if is_async(handler) and not processes:
+        return lambda: asyncio.run(AsyncWorker(handle, name, codec, handler, parallel, stop)._work())
     kind = ProcessWorker if processes else Worker
     worker = kind(handle, handler, processes or parallel, stop, codec)
-    with stopping_on_sigterm(stop):
-        worker.work(name, follows=False)
+    return lambda: worker.work(name, follows=False)
+
+
+class QueueWorker:
+    """Runs tasks in the background during a `with` or `async with` block, whose end waits for the running ones."""
+
+    def __init__(self, name: str, work: Callable[[], None], stop: threading.Event) -> None:
+        self._name = name
+        self._work = work
+        self._stop = stop
+        self._error: BaseException | None = None
+        self._thread = threading.Thread(target=self._run, name="sinew worker", daemon=True)
+
+    def wait(self) -> None:
+        """Waits until the worker has ended, or has begun to drain because the main thread has received SIGTERM."""
+        with stopping_on_sigterm(self._stop):
+            while self._thread.is_alive() and not self._stop.is_set():
+                self._thread.join(STOP_POLL_INTERVAL_SECONDS)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        self._thread.join()
+        if self._error:
+            raise self._error
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        self._stop.set()
+        await asyncio.to_thread(self.__exit__)
+
+    def _run(self) -> None:
+        try:
+            self._work()
+        except BaseException as error:
+            # The block may last for as long as the program.
+            log.error("the worker of the queue %s has failed", self._name, exc_info=error)
+            self._error = error
 
 
 class ProcessWorker(Worker):

@@ -28,13 +28,13 @@ class Reader:
         """The value of each key, or None, in the same order. One request reads up to 1,000 keys."""
         return [entry and entry[1] for entry in finish(self._core.entries(_listed(keys), self._is_guarded))]
 
-    def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False) -> Sequence[KeyValue]:
+    def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
         """The keys with a prefix, in order. If `limit` is reached, the keys beyond the last one count as not read."""
-        return self._scan((prefix, None, limit, reverse))
+        return self._scan((prefix, None, limit, reverse, after))
 
-    def range(self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False) -> Sequence[KeyValue]:
+    def range(self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
         """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
-        return self._scan((start, encode(end), limit, reverse))
+        return self._scan((start, encode(end), limit, reverse, after))
 
     def __getitem__(self, key: Data) -> bytes:
         if (value := self.get(key)) is None:
@@ -64,13 +64,13 @@ class AsyncReader:
     async def get_many(self, keys: Iterable[Data]) -> builtins.list[bytes | None]:
         return [entry and entry[1] for entry in await complete(self._core.entries(_listed(keys), self._is_guarded))]
 
-    async def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False) -> Sequence[KeyValue]:
-        return await self._scan((prefix, None, limit, reverse))
+    async def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
+        return await self._scan((prefix, None, limit, reverse, after))
 
     async def range(
-        self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False
+        self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None
     ) -> Sequence[KeyValue]:
-        return await self._scan((start, encode(end), limit, reverse))
+        return await self._scan((start, encode(end), limit, reverse, after))
 
     async def _scan(self, selection: Selection) -> Sequence[KeyValue]:
         return [*key_values(await complete(self._core.scan(selection, self._is_guarded)))]

@@ -3,16 +3,20 @@
 Invariant: whatever a handler or a codec does, there is a report that the server accepts, so a bad task fails alone.
 """
 
+import asyncio
 import inspect
+import math
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from subprocess import CalledProcessError
 from traceback import TracebackException
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+from . import _core
+from ._aio_transaction import AsyncTransaction
 from ._codecs import Codec
 from ._keys import Data, encode
 from ._logs import log
@@ -25,6 +29,8 @@ if TYPE_CHECKING:
     Payload = typing_extensions.TypeVar("Payload", default=bytes)
 else:
     Payload = TypeVar("Payload")
+Tx = TypeVar("Tx", Transaction, AsyncTransaction)
+AnyTask = TypeVar("AnyTask", "Task[Any]", "AsyncTask[Any]")
 
 # The server keeps this much of an error.
 ERROR_BYTES_MAX = 4096
@@ -40,10 +46,18 @@ class PermanentFailure(Exception):
     """Raised by a task to fail without a retry."""
 
 
-@dataclass(frozen=True)
-class Task(Generic[Payload]):
-    """One run of a task."""
+class Later(Exception):
+    """Raised by the task of a queue to run again after `delay` seconds. It uses up no attempt, and discards `tx`."""
 
+    def __init__(self, delay: float) -> None:
+        if math.isnan(delay):
+            raise ValueError("the delay must be a number of seconds, not nan")
+        super().__init__(delay)
+        self.delay = delay
+
+
+@dataclass(frozen=True)
+class _Run(Generic[Tx, Payload]):
     id: str
     """The same in every run: an idempotency key."""
     number: int
@@ -54,7 +68,7 @@ class Task(Generic[Payload]):
     payload: Payload
     """Bytes, or what the codec of a queue has decoded."""
     target: str
-    tx: Transaction
+    tx: Tx
     """Commits atomically with the result. After a conflict, the task runs again without using up an attempt."""
     stop: threading.Event = field(default_factory=threading.Event)
     """Set when the result can no longer count, for example after a cancellation."""
@@ -66,8 +80,17 @@ class Task(Generic[Payload]):
         return self._is_draining()
 
 
+class Task(_Run[Transaction, Payload]):
+    """One run of a task."""
+
+
+class AsyncTask(_Run[AsyncTransaction, Payload]):
+    """One run of a task, for an async handler. That is cancelled when `stop` is set."""
+
+
 Handler: TypeAlias = Callable[[Task], Data | None]
 QueueHandler: TypeAlias = Callable[[Task[Any]], Any]
+AsyncHandler: TypeAlias = Callable[[AsyncTask[Any]], Awaitable[Any]]
 
 
 class Done(NamedTuple):
@@ -81,36 +104,75 @@ class Failed(NamedTuple):
     is_final: bool = False
 
 
+class Deferred(NamedTuple):
+    delay: float
+
+
 class Unusable(NamedTuple):
     """The handler cannot run any task."""
 
     reason: str
 
 
-Report: TypeAlias = Done | Failed | Unusable
+Report: TypeAlias = Done | Failed | Deferred | Unusable
 
 
-def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Report:
-    """Calls the handler, and returns the report. Only a queue has a codec."""
+def handle(task: Task, handler: QueueHandler, codec: Codec | None, errors: list[BaseException] | None = None) -> Report:
+    """Calls the handler, and returns the report. Only a queue has a codec. A failure is also added to `errors`."""
     try:
         result = handler(task if codec is None else _decoded(task, codec))
         if result is not None and inspect.iscoroutine(result):
             result.close()
-            return Unusable("a handler cannot return a coroutine: call asyncio.run in a plain function")
+            return Unusable(
+                "a plain function cannot return a coroutine: "
+                "pass an async def function, or the queue of `await db.aio.queue(...)`"
+            )
         return Done(_encoded(result, codec))
     except BaseException as error:
-        return failure(task, error, codec)
+        return failure(task, error, codec, errors)
 
 
-def failure(task: Task, error: BaseException, codec: Codec | None) -> Failed:
+async def handle_async(task: AsyncTask, handler: AsyncHandler, codec: Codec, errors: list[BaseException] | None) -> Report:
+    """Like `handle`, but a cancellation and an exit of the program are raised."""
+    try:
+        result = handler(_decoded(task, codec))
+        return Done(_encoded(await result if inspect.isawaitable(result) else result, codec))
+    except BaseException as error:
+        current = asyncio.current_task()
+        if isinstance(error, KeyboardInterrupt | SystemExit) or (current and current.cancelling()):
+            task.tx._core.abort()
+            raise
+        return failure(task, error, codec, errors)
+
+
+def failure(
+    task: Task | AsyncTask, error: BaseException, codec: Codec | None, errors: list[BaseException] | None = None
+) -> Failed | Deferred:
     task.tx._core.abort()
+    if isinstance(error, Later) and codec is not None:
+        return Deferred(error.delay)
     log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=error)
+    if errors is not None:
+        errors.append(error)
     if isinstance(error, CalledProcessError) and error.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM):
         time.sleep(SIGNAL_WAIT_SECONDS)
     return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
 
 
-def _decoded(task: Task, codec: Codec) -> Task[Any]:
+def send(run: _core.Run, report: Report | None) -> None:
+    """Ends a run. Without a report, its task is left to other workers."""
+    match report:
+        case Done(result, changes):
+            run.succeed(result, changes)
+        case Failed(error, is_final):
+            run.fail(error, is_final)
+        case Deferred(delay):
+            run.defer(delay)
+        case Unusable() | None:
+            run.release()
+
+
+def _decoded(task: AnyTask, codec: Codec) -> AnyTask:
     try:
         return replace(task, payload=codec.decode(task.payload))
     except Exception as error:

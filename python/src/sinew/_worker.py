@@ -17,7 +17,7 @@ from ._codecs import Codec
 from ._connection import Handle
 from ._errors import Closed, Error
 from ._logs import log
-from ._task import Done, Failed, QueueHandler, Report, Task, Unusable, handle
+from ._task import QueueHandler, Report, Task, Unusable, handle, send
 from ._transaction import Transaction
 
 STOP_POLL_INTERVAL_SECONDS = 0.1
@@ -41,7 +41,7 @@ class Worker:
         self, handle: Handle, handler: QueueHandler, parallel: int, stop: threading.Event, codec: Codec | None
     ) -> None:
         if inspect.iscoroutinefunction(handler) or inspect.isgeneratorfunction(handler):
-            raise TypeError("a handler cannot be a coroutine or a generator: call asyncio.run in a plain function")
+            raise TypeError("this handler must be a plain function: only a queue without processes takes an async one")
         if parallel < 1:
             raise ValueError(f"parallel must be at least 1, not {parallel}")
         self._handle = handle
@@ -168,13 +168,7 @@ class Worker:
                 has_slot = self._busy.pop(thread, None) is not None
             # The report frees a slot, which a worker that is stopping must not fill.
             self._drain_if_stopping(core)
-            match report:
-                case Done(result, changes):
-                    run.succeed(result, changes)
-                case Failed(error, is_final):
-                    run.fail(error, is_final)
-                case Unusable() | None:
-                    run.release()
+            send(run, report)
         return has_slot
 
     def _execute(self, task: Task) -> Report | None:
