@@ -10,10 +10,11 @@
 //! WebSocket libraries, several of which send the server's address as `Origin`.
 //!
 //! Invariant: a request with an `Origin` passes only if `--cors` allows it or the origin is provably this member's.
+//! Only the console's static files are exempt.
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Request, Response, StatusCode, Version};
+use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use member::config::{AllowList, HostName, HttpConfig, WebOrigin};
 
@@ -58,6 +59,11 @@ impl Guard {
     /// get no CORS headers. An origin that `--cors` names passes, since it may be that of a proxy.
     pub(crate) fn check_console<B>(&self, request: &Request<B>, is_secure: bool) -> Result<(), Refusal> {
         self.check_whitelist(request, is_secure)?;
+        // A GET reaches only the static files. Browsers send an origin for scripts too, and without these the page
+        // would stay blank instead of showing why its requests are refused.
+        if request.method() == Method::GET {
+            return Ok(());
+        }
         // An HTTP/2 request has no host name to compare with its origin. The browser reports the result of that
         // comparison in a header that pages cannot set, and has checked the name against the certificate.
         if is_secure && request.headers().get("sec-fetch-site").is_some_and(|site| site == "same-origin") {
