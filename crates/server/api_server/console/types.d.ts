@@ -41,6 +41,12 @@ interface Sample {
   cpu_cores_max: number | null;
 }
 
+/** A member whose records are missing until its start, or altogether. */
+interface Missing {
+  member: Id;
+  until_unix_ms: number | null;
+}
+
 interface ClusterEvent {
   sequence: string;
   unix_ms: number;
@@ -162,14 +168,25 @@ interface Overview {
   growth: Growth | null;
 }
 
-interface Pair {
-  key: Base64;
+/** The start of a value, and its whole size. */
+interface Excerpt {
   value: Base64;
   value_bytes: number;
+}
+
+interface Pair extends Excerpt {
+  key: Base64;
   create_revision: Revision;
   mod_revision: Revision;
   version: number;
   lease: Id | null;
+}
+
+interface PrefixLoad {
+  prefix: Base64;
+  reads_per_second: number;
+  writes_per_second: number;
+  written_bytes_per_second: number;
 }
 
 interface Top {
@@ -181,14 +198,7 @@ interface Top {
   stored_keys: number;
   stored_bytes: number;
   estimated: boolean;
-  prefixes: {
-    prefix: Base64;
-    reads_per_second: number;
-    writes_per_second: number;
-    written_bytes_per_second: number;
-    keys: number;
-    bytes: number;
-  }[];
+  prefixes: (PrefixLoad & { keys: number; bytes: number })[];
   largest: { key: Base64; bytes: number }[];
   clients: { address: string; connections: number; calls_per_second: number; watches: number }[];
 }
@@ -244,7 +254,7 @@ interface Lease {
 interface LockQueue {
   name: Base64;
   more: boolean;
-  holder: Pick<Pair, "value" | "value_bytes">;
+  holder: Excerpt & { keys: Base64[] };
   queue: { key: Base64; lease: Id | null; create_revision: Revision }[];
 }
 
@@ -287,6 +297,25 @@ interface Queue {
   running: number;
   failed: number;
   oldest_age_ms: number;
+  retrying: number;
+  workers: number | null;
+}
+
+interface Task {
+  id: string;
+  state: string;
+  target: Base64 | null;
+  key: string;
+  worker: string;
+  failures: number;
+  conflicts: number;
+  replaced: boolean;
+  payload: Excerpt;
+  result: Excerpt;
+  error: string;
+  added_unix_ms: number | null;
+  due_unix_ms: number | null;
+  started_unix_ms: number | null;
 }
 
 interface Schedule {
@@ -302,10 +331,11 @@ interface Responses {
   login: { token: string };
   session: Session;
   overview: Overview;
-  charts: { samples: Sample[]; missing: Id[] };
+  charts: { samples: Sample[]; missing: Missing[] };
   events: { events: ClusterEvent[]; count: number; next: number | null; incomplete: string };
-  minutes: { minutes: Minute[]; missing: Id[] };
-  slow: { calls: SlowCall[]; threshold_ms: number; missing: Id[] };
+  minutes: { minutes: Minute[]; missing: Missing[] };
+  prefixes: { minutes: { unix_ms: number; prefixes: PrefixLoad[] }[]; missing: Missing[]; local: boolean };
+  slow: { calls: SlowCall[]; threshold_ms: number; missing: Missing[] };
   advice: { finding: string; command: string; caveat: string };
   keys: {
     pairs: Pair[];
@@ -325,11 +355,16 @@ interface Responses {
   top: Top;
   clients: Clients;
   limits: Limits;
-  leases: { count: number; next: Id | null; leases: Lease[]; locks: LockQueue[] };
-  transactions: { silent: Id[]; transactions: Transaction[] };
-  jobs: { jobs: Job[]; queues: Queue[] };
-  schedules: { schedules: Schedule[]; more: boolean };
-  failures: { failures: { task: number | string; attempts: number; error: string }[] };
+  leases: {
+    count: number | null;
+    next: number | null;
+    leases: Lease[];
+    locks: { held: LockQueue[]; next: number | null; omitted: number };
+    expensive: boolean;
+  };
+  transactions: { silent: Id[]; unavailable: number[]; transactions: Transaction[] };
+  jobs: { jobs: Job[]; queues: Queue[]; schedules: { listed: Schedule[]; more: boolean; damaged: string | null } };
+  tasks: { queue: boolean; tasks: Task[]; next: Base64 | null };
 }
 
 /** The gateway omits fields that have their default value. */

@@ -9,7 +9,7 @@
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
 //! | [`grpc`] | one file for each gRPC service but those of `job_service`: converts wire types and delegates |
 //! | `pieces` | cuts a large response, so that its memory is freed while it is sent |
-//! | `recorder` | an hour of this member's counters and busiest clients, and its last slow calls |
+//! | `recorder` | an hour of this member's counters, busiest clients and prefixes, and its last slow calls |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle).
 

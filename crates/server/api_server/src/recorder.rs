@@ -1,7 +1,10 @@
-//! A member's recent past, for the console: an hour of its counters and busiest clients, and its last slow calls.
+//! A member's recent past, for the console: an hour of its counters, busiest clients and busiest [`prefixes`], and its
+//! last slow calls.
 //!
 //! Invariant: everything is in memory and bounded, to under 2 MiB in total. The recorder samples counters that exist
 //! anyway, so it adds no work to a request, and it sends nothing until a console calls one of the methods below.
+
+pub(crate) mod prefixes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,11 +18,15 @@ use member::state::MemberState;
 use parking_lot::Mutex;
 use tls::certificate::{self, CertificateInfo, Expiry};
 
+use prefixes::{PrefixMinute, PrefixMinutes};
+
 /// The calls with which the console fetches another member's records. Their requests are empty.
 pub(crate) const RESOURCES: &str = "/sinew.v1.Members/Resources";
 pub(crate) const SAMPLES: &str = "/sinew.v1.Members/Samples";
 pub(crate) const MINUTES: &str = "/sinew.v1.Members/Minutes";
 pub(crate) const SLOW_CALLS: &str = "/sinew.v1.Members/SlowCalls";
+/// It may be called from [`prefixes::SINCE`] on.
+pub(crate) const PREFIXES: &str = "/sinew.v1.Members/Prefixes";
 
 /// Samples are taken at multiples of this on the wall clock, so that those of different members can be added up. It
 /// equals the window of the clients' rates, so consecutive samples miss no call.
@@ -166,6 +173,7 @@ pub(crate) struct SlowCalls {
 pub(crate) struct Recorder {
     samples: Mutex<VecDeque<Sample>>,
     minutes: Mutex<VecDeque<Minute>>,
+    prefixes: Mutex<VecDeque<PrefixMinute>>,
     slow_calls: Mutex<VecDeque<SlowCall>>,
 }
 
@@ -186,6 +194,7 @@ impl Recorder {
             push(&mut self.samples.lock(), sample, SAMPLES_MAX);
             if since.is_some() {
                 self.record_clients(unix_ms, state.clients.loads(now, &BTreeMap::new()).0);
+                prefixes::record(&mut self.prefixes.lock(), unix_ms, state.hot_prefixes.rates(now).0);
             }
             let next_ms = (unix_ms + SLEEP_MS_MIN).next_multiple_of(SAMPLE_INTERVAL_MS);
             tokio::time::sleep_until((now + Duration::from_millis(next_ms - unix_ms)).into()).await;
@@ -210,13 +219,17 @@ impl Recorder {
         Minutes { minutes: self.minutes.lock().clone().into() }
     }
 
+    pub(crate) fn prefixes(&self) -> PrefixMinutes {
+        PrefixMinutes { minutes: self.prefixes.lock().clone().into() }
+    }
+
     pub(crate) fn slow_calls(&self) -> SlowCalls {
         SlowCalls { calls: self.slow_calls.lock().clone().into() }
     }
 
     /// Adds the rates of the interval that ends at `unix_ms` to the averages of its minute.
     fn record_clients(&self, unix_ms: u64, loads: Vec<ClientLoad>) {
-        let unix_ms = unix_ms.saturating_sub(SAMPLE_INTERVAL_MS / 2) / MINUTE_MS * MINUTE_MS;
+        let unix_ms = minute_of(unix_ms);
         let mut minutes = self.minutes.lock();
         let before = minutes.pop_back_if(|minute| minute.unix_ms == unix_ms).unwrap_or_default();
         let samples = before.samples + 1;
@@ -226,6 +239,11 @@ impl Recorder {
         let clients = ClientLoad::busiest(loads, CLIENTS_MAX).into_iter().map(fold_rare_methods).collect();
         push(&mut minutes, Minute { unix_ms, samples, clients }, MINUTES_MAX);
     }
+}
+
+/// The start of the minute that contains the interval which ends at `unix_ms`.
+fn minute_of(unix_ms: u64) -> u64 {
+    unix_ms.saturating_sub(SAMPLE_INTERVAL_MS / 2) / MINUTE_MS * MINUTE_MS
 }
 
 fn push<T>(ring: &mut VecDeque<T>, item: T, items_max: usize) {

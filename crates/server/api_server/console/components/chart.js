@@ -25,6 +25,7 @@ const EVENT_DISTANCE_MAX = 1.5;
  * @property {Record<string, (sample: S) => Quantity>} series
  * @property {boolean} [isBinary] Whether round values are powers of two.
  * @property {number} [gapMs]
+ * @property {[fromMs: number, untilMs: number][]} [incomplete] The periods that lack a member's statistics.
  * @property {(sample: S) => string} [remark] Follows the time of the sample under the pointer.
  */
 
@@ -46,7 +47,8 @@ function track(event) {
  * @param {ClusterEvent[]} events
  * @returns {View}
  */
-export function lineChart({ title, unit, format, series, isBinary, gapMs = GAP_MS, remark }, samples, events = []) {
+export function lineChart(chart, samples, events = []) {
+  const { title, unit, format, series, isBinary, gapMs = GAP_MS, incomplete = [], remark } = chart;
   const measures = Object.values(series);
   const endMs = samples[samples.length - 1].unix_ms;
   const spanMs = SPANS_MS.find((span) => endMs - samples[0].unix_ms <= span) ?? HISTORY_MS;
@@ -81,10 +83,16 @@ export function lineChart({ title, unit, format, series, isBinary, gapMs = GAP_M
     return h("path.marker", { class: isWarning ? "warning" : "neutral", d: strokes.join("") });
   }
 
+  const shading = incomplete.map((period) => {
+    const [from, until] = period.map((unix_ms) => Math.min(100, Math.max(0, x({ unix_ms }))).toFixed(2));
+    return from === until ? "" : `M${from} 0H${until}V100H${from}z`;
+  });
+
   const plot = h(
     "svg",
     { viewBox: "0 0 100 100", preserveAspectRatio: "none", onpointermove: track, onpointerleave: track },
     h("title", {}, near.map((event) => `${clock(event.unix_ms)} ${visible(event.text)}`).join("\n")),
+    h("path.incomplete", { d: shading.join("") }),
     h("path.grid", { d: TICKS.map((tick) => `M0 ${100 * tick}h100`).join("") }),
     [false, true].map(markers),
     measures.map((measure, index) => h(`path.series-${index}`, { d: line(measure) })),
@@ -114,6 +122,7 @@ export function lineChart({ title, unit, format, series, isBinary, gapMs = GAP_M
       {},
       Object.entries(series).map(([name, measure], index) => legend(name, format(measure(chosen)), index)),
     ),
+    shading.some(Boolean) && h("footer", {}, "Shaded times lack a member's statistics."),
   );
 }
 

@@ -31,12 +31,11 @@ export function leaseLink(id) {
   return id ? h("a.data", { href: href("leases", { id }) }, id) : UNKNOWN;
 }
 
-/** @param {Pick<Pair, "value" | "value_bytes">} pair */
+/** @param {Excerpt} pair */
 export function valuePreview(pair) {
   if (pair.value_bytes === 0) return h("span.tag", {}, "empty");
   const text = valueText(pair);
-  if (text !== null)
-    return h("span.data", {}, shortened(visible(text.replace(/[\t\r\n ]+/g, " ")), PREVIEW_CHARACTERS_MAX));
+  if (text !== null) return h("span.data", {}, shortened(text.replace(/[\t\r\n ]+/g, " "), PREVIEW_CHARACTERS_MAX));
   const start = hex(atob(pair.value).slice(0, PREVIEW_BYTES_MAX));
   return [h("span.tag", {}, "binary"), " ", h("span.data", {}, start, pair.value_bytes > PREVIEW_BYTES_MAX && "…")];
 }

@@ -53,6 +53,26 @@ export function pager(links) {
   );
 }
 
+/** @type {(label: string, placeholder: string, value: string, search: (text: string) => void) => View} */
+export function searchForm(label, placeholder, value, search) {
+  /** @param {SubmitEvent & { target: HTMLFormElement }} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    search(String(new FormData(event.target).get("search")));
+  }
+  const input = h("input.data", {
+    name: "search",
+    type: "search",
+    value,
+    "aria-label": label,
+    placeholder,
+    autocapitalize: "off",
+    autocomplete: "off",
+    spellcheck: "false",
+  });
+  return h("form.search", { role: "search", onsubmit }, input, h("button.primary", {}, "Search"));
+}
+
 /** @type {(part: number, whole: number) => number} */
 function percentage(part, whole) {
   return whole > 0 ? Math.min(100, Math.floor((100 * part) / whole)) : 0;

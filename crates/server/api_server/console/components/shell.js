@@ -119,7 +119,7 @@ function banner(member) {
       " Retrying; the console of another member may still work.",
     );
   }
-  if (error) return notice("critical", h("strong", {}, `${member} reports an error: `), `${error.message}.`, age);
+  if (error) return notice("critical", h("strong", {}, `${member} reports an error: `), error.message, age);
   return (
     data?.stale &&
     notice(

@@ -1,5 +1,7 @@
 // Sends requests to the member that served the page, with the user's token.
 
+import { sentence } from "./format.js";
+
 /** Longer than the member's own timeout, whose error says more. */
 const TIMEOUT_MS = 8000;
 const TOKEN = "sinew-token";
@@ -8,17 +10,23 @@ export const UNREACHABLE = 0;
 export const UNAUTHENTICATED = 401;
 export const FORBIDDEN = 403;
 
+/** The gRPC codes of errors that the address of a page causes. */
+export const INVALID_ARGUMENT = 3;
+export const NOT_FOUND = 5;
+
 /** Dispatches "expired" when the member no longer accepts the user's credentials. */
 export const credentials = new EventTarget();
 
 export class RequestError extends Error {
   /**
    * @param {number} status An HTTP status, or UNREACHABLE.
-   * @param {string} message
+   * @param {string} message A whole sentence.
+   * @param {number} [code] The gRPC code, if the member has sent one.
    */
-  constructor(status, message) {
+  constructor(status, message, code) {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -60,10 +68,14 @@ export async function post(name, body, signal) {
 
 /** @param {Response} response */
 async function readError(response) {
-  if (response.headers.get("Content-Type")?.includes("json")) {
+  const { status, headers } = response;
+  const type = headers.get("Content-Type") ?? "";
+  if (type.includes("json")) {
     const body = await response.json();
-    return new RequestError(response.status, body.message ?? body.error.message);
+    const { message, code } = body.message ? body : body.error;
+    return new RequestError(status, sentence(message), code);
   }
-  if (response.status >= 500) return new RequestError(UNREACHABLE, `A proxy responded with status ${response.status}.`);
-  return new RequestError(response.status, await response.text());
+  // The member refuses an origin or a host name in plain text. A proxy usually sends a whole page.
+  if (status < 500 && type.includes("text/plain")) return new RequestError(status, sentence(await response.text()));
+  return new RequestError(status < 500 ? status : UNREACHABLE, `A proxy responded with status ${status}.`);
 }

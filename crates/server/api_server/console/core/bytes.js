@@ -30,21 +30,26 @@ export function parseKey(text) {
 }
 
 /**
- * Escapes the hidden characters of a text, except those in `kept`.
- * @type {(text: string, kept?: string) => string}
+ * Escapes the hidden characters of a name, so that it cannot pass for another. Values are shown as written instead.
+ * @param {string} text
  */
-export function visible(text, kept = "") {
-  return text.replace(HIDDEN, (character) => (kept.includes(character) ? character : escaped(encode(character))));
+export function visible(text) {
+  return text.replace(HIDDEN, (character) => escaped(encode(character)));
 }
 
 /**
  * The value as text, or null if it is binary. A truncated value may end within a character.
- * @param {Pick<Pair, "value" | "value_bytes">} pair
+ * @param {Excerpt} pair
  */
 export function valueText({ value, value_bytes }) {
   const bytes = toArray(atob(value));
-  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes, { stream: bytes.length < value_bytes });
-  return text.includes("\ufffd") || bytes.some((byte) => byte < 9) ? null : text;
+  if (bytes.some((byte) => byte < 9)) return null;
+  const decoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
+  try {
+    return decoder.decode(bytes, { stream: bytes.length < value_bytes });
+  } catch {
+    return null;
+  }
 }
 
 /** @param {string} binary */

@@ -7,6 +7,9 @@ export const HISTORY_MS = 3_600_000;
 /** @type {Resource<Overview> & { samples: Sample[], receivedMs: number }} */
 export const cluster = { samples: [], receivedMs: 0, reload() {} };
 
+/** Dispatches "update" for each new overview. */
+export const clusterUpdates = new EventTarget();
+
 /** @type {(signal: AbortSignal, intervalMs: number) => void} */
 export function followCluster(signal, intervalMs) {
   cluster.reload = load("overview", {}, { signal, intervalMs, onResult: record }).reload;
@@ -36,6 +39,7 @@ function record({ data, error }) {
   const now = data.unix_ms;
   cluster.samples = cluster.samples.filter(({ unix_ms }) => now - HISTORY_MS <= unix_ms && unix_ms < now);
   cluster.samples.push(sampleOf(data));
+  clusterUpdates.dispatchEvent(new Event("update"));
 }
 
 /** @type {(overview: Overview) => Sample} */

@@ -64,3 +64,8 @@ export function counted(count, singular, plural = `${singular}s`) {
 export function capitalized(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
+
+/** @param {string} message An error of the server, which may begin with the names of its sources. */
+export function sentence(message) {
+  return `${capitalized(message.trim().replace(/^((sinew|etcdserver|mvcc): )+|\.$/g, ""))}.`;
+}

@@ -1,6 +1,6 @@
 // Keeps the result of a request up to date. Nothing is sent while the tab is hidden or after the page has been left.
 
-import { call, FORBIDDEN, requestError, UNREACHABLE } from "./api.js";
+import { call, FORBIDDEN, NOT_FOUND, requestError, UNREACHABLE } from "./api.js";
 import { redraw } from "./dom.js";
 
 const RETRY_INTERVAL_MS = 3000;
@@ -29,10 +29,10 @@ export function load(name, request, { signal, intervalMs, onResult }) {
       resource.error = undefined;
     } catch (cause) {
       resource.error = requestError(cause);
-      const { status } = resource.error;
+      const { status, code } = resource.error;
       const isTransient = status === UNREACHABLE || status === 429 || status >= 500;
       delayMs = isTransient ? RETRY_INTERVAL_MS : undefined;
-      if (status === FORBIDDEN) resource.data = undefined;
+      if (status === FORBIDDEN || code === NOT_FOUND) resource.data = undefined;
     }
     isBusy = false;
     if (signal.aborted) return;

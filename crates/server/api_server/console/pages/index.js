@@ -10,6 +10,7 @@ import { limitsPage } from "./limits.js";
 import { mapPage } from "./map/page.js";
 import { overviewPage } from "./overview/page.js";
 import { slowPage } from "./slow.js";
+import { tasksPage } from "./tasks.js";
 import { clientsPage, prefixesPage } from "./top.js";
 import { transactionsPage } from "./transactions.js";
 
@@ -36,6 +37,7 @@ export const PAGES = [
   { name: "leases", title: "Leases and locks", open: leasesPage },
   { name: "transactions", title: "Transactions", open: transactionsPage },
   { name: "jobs", title: "Jobs", open: jobsPage },
+  { name: "tasks", title: "Tasks", open: tasksPage, parent: "jobs" },
 ];
 
 /** @type {Entry} */

@@ -1,82 +1,61 @@
-// Leases with their keys, and the locks and elections for which they contend.
+// Leases with their keys, and the locks and elections. Each list has its own pages.
 
-import { keyLink, leaseLink, prefixLink, valuePreview } from "../components/data.js";
+import { keyLink, leaseLink } from "../components/data.js";
 import { empty, loaded, notice } from "../components/feedback.js";
-import { card, meter, pager } from "../components/layout.js";
+import { card, meter, pager, searchForm } from "../components/layout.js";
 import { table } from "../components/table.js";
+import { parseKey } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { counted, duration, number, UNKNOWN } from "../core/format.js";
 import { load } from "../core/resource.js";
 import { href } from "../core/route.js";
+import { locksCard } from "./locks.js";
 
 const INTERVAL_MS = 10_000;
-/** The member reads all leases, and all keys of those shown. Beyond this many, the page is not refreshed. */
-const POLLED_ROWS_MAX = 10_000;
-const HOLDER_KEYS_MAX = 2;
-const PERMISSION = "It needs read permission for every key of these leases. The page of a key links to its own lease.";
+const PERMISSION = "It needs read permission for a key of the lease, or for all keys of the lock.";
 
 /** @type {Page} */
 export function leasesPage({ params, signal }) {
-  const { id, from } = Object.fromEntries(params);
+  const address = Object.fromEntries(params);
+  const { id, skip, lock = "", locks_skip } = address;
   const polling = new AbortController();
   /** @param {Resource<Responses["leases"]>} result */
-  const onResult = ({ data }) => {
-    const rows = data?.leases.reduce((sum, lease) => sum + lease.key_count, data.count) ?? 0;
-    if (rows > POLLED_ROWS_MAX) polling.abort();
-  };
+  const onResult = ({ data }) => data?.expensive && polling.abort();
   const options = { signal: AbortSignal.any([signal, polling.signal]), intervalMs: INTERVAL_MS, onResult };
-  const listed = load("leases", { id, from }, options);
-  const none = id
-    ? empty("This lease does not exist", "It has expired or was revoked.")
-    : empty("No leases", "Create one with `sinew lease grant 60`.");
-
-  /** @param {Responses["leases"]} page */
-  const cards = ({ leases, locks, count, next }) => [
-    card("Locks and elections", "Of the leases below", locksTable(locks, leases)),
-    card(
-      "Leases",
-      !id && counted(count, "lease"),
-      leases.length > 0 ? leasesTable(leases) : none,
-      pager({ First: from && href("leases"), Next: next && href("leases", { from: next }) }),
-    ),
-  ];
+  const request = { id, skip: Number(skip ?? 0), lock: parseKey(lock), locks_skip: Number(locks_skip ?? 0) };
+  const listed = load("leases", request, options);
+  /** @param {string} name */
+  const search = (name) => location.assign(href("leases", { ...address, lock: name, locks_skip: null }));
 
   return () => [
+    h("div.toolbar", {}, searchForm("Name of a lock", "Name of a lock, such as /locks/deploy", lock, search)),
     id && notice("info", "This page shows one lease. ", h("a", { href: href("leases") }, "Show all leases")),
     polling.signal.aborted && notice("info", "There are too many leases or keys for live updates. Reload the page."),
-    loaded(listed, cards, PERMISSION),
+    loaded(listed, (page) => [locksCard(page.locks, address), leasesCard(page, address)], PERMISSION),
   ];
 }
 
-/** @type {(locks: LockQueue[], leases: Lease[]) => View} */
-function locksTable(locks, leases) {
-  if (locks.length === 0)
-    return empty("No locks are held", "Locks such as `sinew lock NAME` appear here, with their holder and waiters.");
-  return table(locks, (lock) => lock.name, [
-    ["Name", (lock) => prefixLink(lock.name)],
-    ["Held by lease", (lock) => holder(lock, leases), "wide"],
-    ["Waiting, in order", waiters, "wide"],
-    ["Fencing token", (lock) => lock.queue[0]?.create_revision, "number"],
-  ]);
+/** @type {(page: Responses["leases"], address: Record<string, string>) => View} */
+function leasesCard(page, address) {
+  const { leases, count, next } = page;
+  return card(
+    "Leases",
+    !address.id && (count === null ? "Those with keys that your user may read" : counted(count, "lease")),
+    leases.length > 0 ? leasesTable(leases) : noLeases(page, address),
+    pager({
+      First: address.skip && href("leases", { ...address, skip: null }),
+      Next: next !== null && href("leases", { ...address, skip: String(next) }),
+    }),
+  );
 }
 
-/**
- * The store does not know who uses a lease, but the holder's value and its lease's other keys often name it.
- * @type {(lock: LockQueue, leases: Lease[]) => View}
- */
-function holder({ queue: [first], holder }, leases) {
-  const others = leases.find(({ id }) => id === first.lease)?.keys.filter((key) => key !== first.key) ?? [];
-  return [
-    leaseLink(first.lease),
-    holder.value_bytes > 0 && h("small", {}, "with the value ", valuePreview(holder)),
-    others.slice(0, HOLDER_KEYS_MAX).map((key) => h("small", {}, "also holds ", keyLink(key))),
-  ];
-}
-
-/** @param {LockQueue} lock */
-function waiters({ queue, more }) {
-  const items = queue.slice(1).map(({ key, lease }) => h("li", { key }, lease ? leaseLink(lease) : keyLink(key)));
-  return items.length === 0 ? UNKNOWN : [h("ol", {}, items), more && h("small", {}, "and more")];
+/** @type {(page: Responses["leases"], address: Record<string, string>) => View} */
+function noLeases({ count, next }, { id, skip }) {
+  if (id) return empty("This lease does not exist", "It has expired or was revoked.");
+  if (next !== null) return empty("No leases found so far", "Choose Next to search further.");
+  if (skip) return empty("No further leases", "Choose First to return to the start.");
+  if (count === null) return empty("No leases", "No key that your user may read has a lease.");
+  return empty("No leases", "Create one with `sinew lease grant 60`.");
 }
 
 /** @param {Lease[]} leases */

@@ -33,6 +33,7 @@ function render({ limits, silent_members }) {
       ["Refused", (row) => number(row.refused), "number"],
       ["State", state],
     ]),
+    h("footer", {}, "Delayed and refused requests are counted since each member's last start."),
   );
 }
 

@@ -7,14 +7,14 @@ import { table } from "../components/table.js";
 import { memberName } from "../core/cluster.js";
 import { h } from "../core/dom.js";
 import { bytes, duration, moment, number } from "../core/format.js";
-import { load } from "../core/resource.js";
+import { loadHistory } from "../core/history.js";
 
 const INTERVAL_MS = 10_000;
 const STAGES = ["receiving", "in a queue", "for consensus", "applying", "reading", "sending"];
 
 /** @type {Page} */
 export function slowPage({ signal }) {
-  const listed = load("slow", {}, { signal, intervalMs: INTERVAL_MS });
+  const listed = loadHistory("slow", { signal, intervalMs: INTERVAL_MS });
   return () => loaded(listed, render, "This page needs the role `root`.");
 }
 

@@ -9,18 +9,19 @@ import { h } from "../core/dom.js";
 import { bytes, counted, duration, number } from "../core/format.js";
 import { load } from "../core/resource.js";
 import { href } from "../core/route.js";
-import { clientColumns, methods, pastClients } from "./minutes.js";
+import { clientColumns, methods, pastClients } from "./past/clients.js";
+import { pastPrefixes } from "./past/prefixes.js";
 
 const INTERVAL_MS = 3000;
 const LARGEST_KEYS_MAX = 10;
 
-export const prefixesPage = memberPage("prefixes", (top) => [
+const currentPrefixes = memberPage("prefixes", (top) => [
   figures({
     ...rates(top),
     "Stored keys": number(top.stored_keys),
     "Stored data": stored(top, top.stored_bytes, bytes),
   }),
-  card("Prefixes", "Busiest first; keys and sizes are sampled once a minute", prefixes(top)),
+  card("Prefixes", "Busiest first, in the last ten seconds; keys and sizes are sampled once a minute", prefixes(top)),
   top.largest.length > 0 && card("Largest keys", "From a sample", largest(top.largest)),
 ]);
 
@@ -28,6 +29,14 @@ const addressesPage = memberPage("clients", (top) => [
   figures({ Connections: number(top.connections), ...rates(top) }),
   card("Open connections", "By address", clients(top.clients)),
 ]);
+
+/** @type {Page} */
+export function prefixesPage(visit) {
+  const current = currentPrefixes(visit);
+  if (!visit.session.root) return current;
+  const past = pastPrefixes(visit);
+  return () => [past(), current()];
+}
 
 /** @type {Page} */
 export function clientsPage(context) {
@@ -48,7 +57,7 @@ function busiest({ clients, silent_members }) {
     ["Methods", methods, "wide"],
   ]);
   const content = clients.length > 0 ? listed : empty("No recent requests", "Generate some load with `sinew bench`.");
-  return card("Busiest clients", `Now, by user and address, on all members${uncounted}`, content);
+  return card("Busiest clients", `In the last ten seconds, by user and address, on all members${uncounted}`, content);
 }
 
 /** @type {(name: string, render: (top: Top) => View) => Page} */
@@ -65,7 +74,12 @@ function memberPage(name, render) {
       return [
         session.root &&
           options &&
-          h("label.toolbar", {}, "Requests received by", h("select", { value: member, onchange }, options)),
+          h(
+            "label.toolbar",
+            {},
+            "Requests of the last ten seconds, received by",
+            h("select", { value: member, onchange }, options),
+          ),
         silent > 0 && notice("info", `The sums lack ${counted(silent, "member")} that did not respond.`),
         loaded(top, render, "This page needs the role `root`."),
       ];

@@ -19,7 +19,7 @@ export function transactionsPage({ signal }) {
 }
 
 /** @param {Responses["transactions"]} response */
-function content({ transactions, silent }) {
+function content({ transactions, silent, unavailable }) {
   const waiting = transactions.filter((txn) => txn.waits_for.length > 0);
   return [
     silent.length > 0 &&
@@ -31,7 +31,7 @@ function content({ transactions, silent }) {
       Oldest: duration(transactions[0]?.age_ms),
     }),
     waiting.length > 0 && card("Who waits for whom", null, waitsTable(waiting)),
-    card("Open transactions", "Oldest first", openTable(transactions)),
+    card("Open transactions", "Oldest first", openTable(transactions, unavailable)),
   ];
 }
 
@@ -47,8 +47,8 @@ function waitsTable(waiting) {
   ]);
 }
 
-/** @param {Transaction[]} transactions */
-function openTable(transactions) {
+/** @type {(transactions: Transaction[], unavailable: number[]) => View} */
+function openTable(transactions, unavailable) {
   if (transactions.length === 0) {
     return empty(
       "No open transactions",
@@ -60,7 +60,7 @@ function openTable(transactions) {
       "Transaction",
       (txn) => [identifier(txn.id), h("small", {}, txn.protocol, txn.attempts > 1 && ` · attempt ${txn.attempts}`)],
     ],
-    ["State", state],
+    ["State", (txn) => state(txn, unavailable)],
     ["Coordinator", (txn) => txn.coordinator && memberName(txn.coordinator)],
     ["Age", (txn) => duration(txn.age_ms), "number"],
     [
@@ -75,12 +75,25 @@ function openTable(transactions) {
   ]);
 }
 
-/** @param {Transaction} transaction */
-function state({ waits_for, blocked }) {
+/** @type {(transaction: Transaction, unavailable: number[]) => View} */
+function state(transaction, unavailable) {
+  const lost = transaction.parts.filter(({ partition }) => unavailable.includes(partition));
   return [
-    waits_for.length > 0 ? badge("warning", "Waiting") : badge("info", "Running"),
-    blocked > 0 && h("small", {}, `blocks ${counted(blocked, "request")}`),
+    stateBadge(transaction, lost.length > 0),
+    lost.map(({ partition }) => h("small", {}, `partition ${partition} is unavailable`)),
+    transaction.blocked > 0 && h("small", {}, `blocks ${counted(transaction.blocked, "request")}`),
   ];
+}
+
+/**
+ * One partition that knows the outcome is enough. A transaction stays open until all have finished it.
+ * @type {(transaction: Transaction, isStalled: boolean) => View}
+ */
+function stateBadge({ parts, waits_for }, isStalled) {
+  if (parts.some(({ state }) => state === "aborted")) return badge("neutral", "Aborted");
+  if (parts.some(({ state }) => state === "committed")) return badge(isStalled ? "warning" : "good", "Committed");
+  if (waits_for.length > 0) return badge("warning", "Waiting");
+  return isStalled ? badge("critical", "Stalled") : badge("info", "Running");
 }
 
 /** @param {string} id */

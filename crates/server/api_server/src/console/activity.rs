@@ -1,4 +1,4 @@
-//! Hot prefixes, clients, limits, transactions, jobs and advice: the gRPC responses, in the console's encoding.
+//! Hot prefixes, clients, limits, transactions and advice: the gRPC responses, in the console's encoding.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,20 +6,21 @@ use std::sync::Arc;
 
 use api::sinew::v1 as pb;
 use api::sinew::v1::insight_server::Insight as _;
+use api::sinew::v1::partition_placement::Health;
 use base::NodeId;
 use member::errors::Error;
-use member::request::{Context, LimitEditor, Peers, RequestPath};
+use member::request::{LimitEditor, Peers, RequestPath};
 use member::state::MemberState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::Request;
 
 use super::json::{base64, id, read_id};
+use super::survey::Surveyor;
 use crate::grpc::InsightService;
 use crate::grpc::advice::Advisor;
 use crate::grpc::member_calls::TOP;
 use crate::grpc::transactions::Transactions;
-use job_service::{Additions, JobsService, QueuesService};
 
 /// The number of prefixes, keys and clients for each measure by which they are ranked.
 const TOP_ENTRIES: u32 = 25;
@@ -39,13 +40,10 @@ pub(super) struct Activity {
     advisor: Advisor,
     insight: InsightService,
     transactions: Transactions,
-    jobs: JobsService,
-    queues: QueuesService,
 }
 
 impl Activity {
     pub(super) fn new(path: &RequestPath) -> Self {
-        let additions = Arc::new(Additions::new(path));
         Self {
             state: Arc::clone(&path.state),
             peers: Arc::clone(&path.peers),
@@ -53,8 +51,6 @@ impl Activity {
             advisor: Advisor::new(path),
             insight: InsightService::new(path),
             transactions: Transactions::new(path),
-            jobs: JobsService::new(path, &additions),
-            queues: QueuesService::new(path, &additions),
         }
     }
 
@@ -73,6 +69,9 @@ impl Activity {
         };
         if member == self.state.me.0 {
             return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
+        }
+        if !self.state.member_list.contains(NodeId(member)) {
+            return Err(Error::not_found(format!("sinew: the cluster has no member with the ID {member:x}")));
         }
         let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));
         self.peers.open(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
@@ -102,21 +101,17 @@ impl Activity {
         json!({ "limits": limits, "silent_members": listed.silent_members })
     }
 
-    pub(super) async fn transactions(&self) -> Result<Value, Error> {
-        let mut listed = self.transactions.list(pb::ListTransactionsRequest::default()).await?;
+    pub(super) async fn transactions(&self, surveyor: &Surveyor) -> Result<Value, Error> {
+        let listing = self.transactions.list(pb::ListTransactionsRequest::default());
+        let (listed, survey) = tokio::join!(listing, surveyor.recent());
+        let mut listed = listed?;
+        let unavailable = survey.placement.partitions.iter().filter(|it| it.health() == Health::Unavailable);
         listed.transactions.sort_by_key(|txn| Reverse(txn.age_ms));
         Ok(json!({
             "silent": listed.silent.iter().copied().map(id).collect::<Value>(),
+            "unavailable": unavailable.map(|partition| partition.number).collect::<Value>(),
             "transactions": listed.transactions.iter().map(transaction).collect::<Value>(),
         }))
-    }
-
-    pub(super) async fn jobs(&self, context: Context) -> Result<Value, Error> {
-        let mut jobs = self.jobs.visible_to(context.clone()).await?;
-        let queues = self.queues.visible_to(context).await?;
-        jobs.retain(|job| queues.binary_search_by(|queue| queue.queue.cmp(&job.job)).is_err());
-        let queues: Value = queues.iter().map(queue).collect();
-        Ok(json!({ "jobs": jobs.iter().map(job).collect::<Value>(), "queues": queues }))
     }
 }
 
@@ -207,33 +202,6 @@ fn transaction(txn: &pb::Transaction) -> Value {
         "blocked": txn.waiting,
         "blocked_writes": txn.parts.iter().map(|part| part.waiting_writes).fold(0, u64::saturating_add),
         "parts": txn.parts.iter().map(part).collect::<Value>(),
-    })
-}
-
-fn job(job: &pb::ProgressResponse) -> Value {
-    json!({
-        "name": job.job,
-        "state": job.state,
-        "reason": job.reason,
-        "initial": job.initial,
-        "running": job.running,
-        "delayed": job.delayed,
-        "committed": job.committed,
-        "failed": job.failed,
-        "cancelled": job.cancelled,
-        "repeated": job.repeated_after_error.saturating_add(job.repeated_after_loss),
-    })
-}
-
-fn queue(backlog: &pb::QueueBacklog) -> Value {
-    json!({
-        "name": backlog.queue,
-        "state": backlog.state,
-        "ready": backlog.ready,
-        "delayed": backlog.delayed,
-        "running": backlog.running,
-        "failed": backlog.failed,
-        "oldest_age_ms": backlog.oldest_age_ms,
     })
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use member::errors::Error;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer};
+use serde_json::{Value, json};
 
 /// Parses the body of a request.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
@@ -20,6 +21,11 @@ pub(super) fn base64(bytes: &[u8]) -> String {
 /// Encodes at most the first `bytes_max` bytes.
 pub(super) fn preview(bytes: &[u8], bytes_max: usize) -> String {
     base64(&bytes[..bytes.len().min(bytes_max)])
+}
+
+/// Encodes the size of a value, and at most its first `bytes_max` bytes.
+pub(super) fn excerpt(value: &[u8], bytes_max: usize) -> Value {
+    json!({ "value": preview(value, bytes_max), "value_bytes": value.len() })
 }
 
 /// Encodes an ID; 0 means none.

@@ -97,8 +97,8 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(path: &RequestPath, reader: &Arc<Reader>) -> Self {
-        Self { state: Arc::clone(&path.state), reader: Arc::clone(reader) }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), reader: Arc::clone(&path.reader) }
     }
 
     pub(super) async fn list(
@@ -116,9 +116,8 @@ impl Keys {
         let (serializable, mut page) =
             (self.is_stale(), Page { limit, grouped_from: directories.then_some(prefix.len()), ..Page::default() });
         let (mut count, mut revision) = (from.is_empty().then_some(0), None);
-        for Interval { key, end } in intervals {
-            let range_end = end.unwrap_or(Bytes::from_static(&[0]));
-            let range = RangeRequest { key, range_end, serializable, ..RangeRequest::default() };
+        for interval in intervals {
+            let range = RangeRequest { serializable, ..interval.range() };
             // Later pages need only the revision, and one key is enough for that.
             let range_end = if count.is_some() { range.range_end.clone() } else { Bytes::new() };
             let counting = RangeRequest { count_only: true, range_end, ..range.clone() };

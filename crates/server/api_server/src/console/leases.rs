@@ -1,129 +1,110 @@
-//! Pages of leases, and the locks for which they contend.
+//! The page of leases and [locks](super::locks). One request reads both, so that they agree.
 //!
-//! The store has no table of locks. A contender is a key `NAME/LEASE` that is attached to that lease
-//! (`procedures::recipe`), so locks are found through their leases, without scanning the keys.
+//! Invariant: the permissions by which [`LeaseScan`] has filtered the keys are checked again before the response.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::LeaseId;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use member::errors::Error;
-use member::request::{Authorizer, Context, Leases, Reader, RequestPath};
-use mvcc::{KeyValue, RangeRequest};
-use procedures::recipe;
+use member::request::{Authorizer, Context, Leases, RequestPath};
+use mvcc::Need;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{id, preview, read_id};
+use super::json::{id, preview, read_bytes, read_id};
+use super::lease_scan::{LeaseScan, READS_MAX};
+use super::locks::Locks;
+use super::session::Session;
 
 const LEASES_MAX: usize = 50;
-const LOCKS_MAX: usize = 50;
 const KEYS_PER_LEASE_MAX: usize = 10;
-const CONTENDERS_MAX: i64 = 20;
 /// Longer keys are truncated.
-const KEY_BYTES_MAX: usize = 1024;
-/// How much of a holder's value is returned.
-const VALUE_BYTES_MAX: usize = 256;
-/// The number of leases or locks that are read concurrently.
-const READS_MAX: usize = 10;
+pub(super) const KEY_BYTES_MAX: usize = 1024;
+/// If there are more leases and keys, the request is too expensive to be polled.
+const POLLED_ROWS_MAX: usize = 10_000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct PageRequest {
-    #[serde(deserialize_with = "read_id")]
-    from: Option<u64>,
+    skip: usize,
     #[serde(deserialize_with = "read_id")]
     id: Option<u64>,
+    locks_skip: usize,
+    #[serde(deserialize_with = "read_bytes")]
+    lock: Bytes,
 }
 
-/// Reads leases on behalf of a user.
+/// Reads leases and locks for a user.
 pub(super) struct LeasePages {
     authorizer: Arc<Authorizer>,
     leases: Arc<Leases>,
-    reader: Arc<Reader>,
+    locks: Locks,
 }
 
 impl LeasePages {
-    pub(super) fn new(path: &RequestPath, reader: &Arc<Reader>) -> Self {
-        Self { authorizer: Arc::clone(&path.authorizer), leases: Arc::clone(&path.leases), reader: Arc::clone(reader) }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { authorizer: Arc::clone(&path.authorizer), leases: Arc::clone(&path.leases), locks: Locks::new(path) }
     }
 
-    pub(super) async fn page(&self, context: &Context, request: PageRequest) -> Result<Value, Error> {
-        let mut all: Vec<u64> = match request.id {
-            Some(only) => vec![only],
-            None => self.leases.list(context).await?.1.iter().map(|lease| lease.id.0.cast_unsigned()).collect(),
-        };
-        all.sort_unstable();
-        let rest = &all[all.partition_point(|lease| Some(*lease) < request.from)..];
-        let (mut leases, mut names) = (Vec::new(), BTreeSet::new());
-        for batch in rest[..rest.len().min(LEASES_MAX)].chunks(READS_MAX) {
-            let reads: Vec<_> = batch.iter().map(|lease| self.lease(context, *lease)).collect();
-            for (lease, contended) in try_join_all(reads).await?.into_iter().flatten() {
-                leases.push(lease);
-                names.extend(contended);
-            }
-        }
-        let (names, mut locks) = (Vec::from_iter(names.into_iter().take(LOCKS_MAX)), Vec::new());
-        for batch in names.chunks(READS_MAX) {
-            let reads: Vec<_> = batch.iter().map(|name| self.lock(context, name)).collect();
-            locks.extend(try_join_all(reads).await?.into_iter().flatten());
-        }
-        let count = if request.id.is_some() { leases.len() } else { all.len() };
-        let next = rest.get(LEASES_MAX).copied().and_then(id);
-        Ok(json!({ "count": count, "next": next, "leases": leases, "locks": locks }))
+    pub(super) async fn page(
+        &self,
+        context: &Context,
+        session: &Session,
+        request: PageRequest,
+    ) -> Result<Value, Error> {
+        let mut all: Vec<LeaseId> = self.leases.list(&Context::MEMBER).await?.1.iter().map(|lease| lease.id).collect();
+        all.sort_unstable_by_key(|lease| lease.0.cast_unsigned());
+        let only = request.id.map(|only| LeaseId(only.cast_signed()));
+        let listed = if only.is_some() { only.as_slice() } else { &all[..] };
+        let mut lease_scan = LeaseScan::new(&self.leases, session, listed, request.skip);
+        let mut lock_scan = LeaseScan::new(&self.leases, session, &all, request.locks_skip);
+        let (leases, locks) = tokio::try_join!(
+            self.list(context, &mut lease_scan, only),
+            self.locks.list(context, session, &mut lock_scan, &request.lock)
+        )?;
+        let readable = session.readable.iter().flat_map(|interval| interval.range().needs());
+        self.authorizer.allow(context, || readable.chain([Need::User]).collect()).await?;
+        Ok(json!({
+            "count": session.may_read_all().then_some(all.len()),
+            "next": lease_scan.rest(),
+            "leases": leases,
+            "locks": locks,
+            "expensive": all.len() + lease_scan.keys_read().max(lock_scan.keys_read()) > POLLED_ROWS_MAX,
+        }))
     }
 
-    /// A lease and the names of its locks; `None` if it has expired.
-    async fn lease(&self, context: &Context, lease: u64) -> Result<Option<(Value, Vec<Bytes>)>, Error> {
-        let lease_id = LeaseId(lease.cast_signed());
-        let (_, keys) = self.leases.attached(context, lease_id).await?;
-        let Some((keys, times)) = keys.zip(self.leases.time_to_live(context, lease_id).await?) else { return Ok(None) };
-        let described = json!({
-            "id": id(lease),
+    async fn list(&self, context: &Context, scan: &mut LeaseScan<'_>, only: Option<LeaseId>) -> Result<Value, Error> {
+        let mut found = Vec::new();
+        while found.len() < LEASES_MAX
+            && let Some(lease) = scan.next_lease().await?
+        {
+            found.push(lease);
+        }
+        if found.is_empty()
+            && let Some(only) = only
+        {
+            // A user who knows the ID may see a lease without keys, and is refused if it has only forbidden ones.
+            found.extend(self.leases.attached(context, only).await?.1.map(|keys| (only, keys)));
+        }
+        let mut described = Vec::new();
+        for batch in found.chunks(READS_MAX) {
+            let reads: Vec<_> = batch.iter().map(|(lease, keys)| self.describe(context, *lease, keys)).collect();
+            described.extend(try_join_all(reads).await?.into_iter().flatten());
+        }
+        Ok(described.into())
+    }
+
+    /// `None` if the lease has expired.
+    async fn describe(&self, context: &Context, lease: LeaseId, keys: &[Bytes]) -> Result<Option<Value>, Error> {
+        let Some(times) = self.leases.time_to_live(context, lease).await? else { return Ok(None) };
+        Ok(Some(json!({
+            "id": id(lease.0.cast_unsigned()),
             "granted_s": times.ttl_s,
             "remaining_s": times.remaining_s,
             "key_count": keys.len(),
             "keys": keys.iter().take(KEYS_PER_LEASE_MAX).map(|key| preview(key, KEY_BYTES_MAX)).collect::<Value>(),
-        });
-        let contenders = keys.iter().filter_map(split_contender).filter(|(_, named)| *named == lease);
-        Ok(Some((described, contenders.map(|(name, _)| name).take(LOCKS_MAX).collect())))
+        })))
     }
-
-    /// The queue of a lock; `None` if it is empty, or if the user may not read all of it.
-    async fn lock(&self, context: &Context, name: &[u8]) -> Result<Option<Value>, Error> {
-        let request =
-            RangeRequest { limit: CONTENDERS_MAX, keys_only: true, ..recipe::first(&recipe::prefix_of(name)) };
-        if self.authorizer.check(context, &request.needs()).is_err() {
-            return Ok(None);
-        }
-        let found = self.reader.range(context, request).await?.response.result;
-        let contender = |pair: &KeyValue| {
-            json!({
-                "key": preview(&pair.key, KEY_BYTES_MAX),
-                "lease": split_contender(&pair.key).and_then(|(_, lease)| id(lease)),
-                "create_revision": pair.create_revision.0.to_string(),
-            })
-        };
-        let queue: Vec<Value> = found.kvs.iter().map(contender).collect();
-        let name = preview(name, KEY_BYTES_MAX);
-        let Some(first) = found.kvs.first() else { return Ok(None) };
-        // The candidates of an election name themselves in their values.
-        let holder = self.reader.range(context, recipe::get(&first.key)).await?.response.result.kvs.pop();
-        let value = holder.map_or_default(|holder| holder.value);
-        let holder = json!({ "value": preview(&value, VALUE_BYTES_MAX), "value_bytes": value.len() });
-        Ok(Some(json!({ "name": name, "more": found.more, "queue": queue, "holder": holder })))
-    }
-}
-
-/// The name and the lease in a key of the form `NAME/LEASE`.
-fn split_contender(key: &Bytes) -> Option<(Bytes, u64)> {
-    // The sessions of job workers have the same form.
-    if key.starts_with(::jobs::keys::ROOT.as_bytes()) {
-        return None;
-    }
-    let slash = key.iter().rposition(|byte| *byte == b'/')?;
-    let lease = u64::from_str_radix(str::from_utf8(&key[slash + 1..]).ok()?, 16).ok()?;
-    Some((key.slice(..slash), lease))
 }

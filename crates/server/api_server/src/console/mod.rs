@@ -4,26 +4,34 @@
 //! assets ── the embedded files
 //! session ── who the user is, and which keys they may read; `polls` keeps polling out of the audit log
 //! overview ── availability, findings and placement, from a `survey` of the members, with their `load`
-//! past ── the history of the charts and of the clients, events and slow requests
-//! keys, leases, activity, job_details ── the other pages
+//! past ── the history of the charts, clients and prefixes; events and slow requests
+//! leases ── a page of leases and of `locks`, both from a `lease_scan`
+//! job_list ── jobs, queues and schedules
+//! tasks ── the tasks of a queue, or the `job_tasks`
+//! keys, activity ── the other pages
 //! json ── the encodings that they share
 //! ```
 //!
 //! Invariant: the console decides no permission. Each request passes the rule of the gRPC method that reveals the same
-//! data, and keys are read by the request path on behalf of the caller. No request writes.
+//! data, and keys are read by the request path on behalf of the caller. Only `lease_scan` reads as the member, and
+//! returns what the caller may read. No request writes, and none counts towards the hot prefixes.
 
 mod activity;
 mod assets;
-mod job_details;
+mod job_list;
+mod job_tasks;
 mod json;
 mod keys;
+mod lease_scan;
 mod leases;
 mod load;
+mod locks;
 mod overview;
 mod past;
 mod polls;
 mod session;
 mod survey;
+mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,12 +42,12 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
+use job_service::Additions;
 use member::access::caller::{Origin, Repeated};
 use member::errors::Error;
-use member::request::{Authorizer, NodeClient, OnLearner, Reader, RequestPath};
+use member::request::{Authorizer, NodeClient, OnLearner, RequestPath};
 use member::shared::clients::Connection;
 use member::shared::damage::Damage;
-use member::shared::hot_prefixes::HotPrefixes;
 use mvcc::Reject;
 use serde_json::Value;
 use tonic::body::Body;
@@ -49,7 +57,7 @@ use crate::gateway;
 use crate::http::{json_response, not_found, text};
 use crate::recorder::Recorder;
 use activity::Activity;
-use job_details::JobDetails;
+use job_list::JobList;
 use json::parse;
 use keys::Keys;
 use leases::LeasePages;
@@ -57,6 +65,7 @@ use past::Past;
 use polls::Polls;
 use session::{Session, Sessions};
 use survey::Surveyor;
+use tasks::Tasks;
 
 const ROOT: &str = "/console";
 const API: &str = "/console/api/";
@@ -73,6 +82,7 @@ const REQUESTS: [(&str, Kind, &str); 18] = [
     ("charts", Kind::Charts, "/sinew.v1.Nodes/Availability"),
     ("events", Kind::Events, "/sinew.v1.Events/List"),
     ("minutes", Kind::Minutes, "/sinew.v1.Insight/Top"),
+    ("prefixes", Kind::Prefixes, "/sinew.v1.Insight/Top"),
     ("slow", Kind::Slow, "/sinew.v1.Insight/Top"),
     ("advice", Kind::Advice, "/sinew.v1.Nodes/Advise"),
     ("keys", Kind::Keys, "/etcdserverpb.KV/Range"),
@@ -84,8 +94,7 @@ const REQUESTS: [(&str, Kind, &str); 18] = [
     ("leases", Kind::Leases, "/etcdserverpb.Lease/LeaseLeases"),
     ("transactions", Kind::Transactions, "/sinew.v1.Partitions/Transactions"),
     ("jobs", Kind::Jobs, "/sinew.v1.Jobs/List"),
-    ("schedules", Kind::Schedules, "/sinew.v1.Jobs/List"),
-    ("failures", Kind::Failures, "/sinew.v1.Jobs/Results"),
+    ("tasks", Kind::Tasks, "/sinew.v1.Jobs/Results"),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -95,6 +104,7 @@ enum Kind {
     Charts,
     Events,
     Minutes,
+    Prefixes,
     Slow,
     Advice,
     Keys,
@@ -106,8 +116,7 @@ enum Kind {
     Leases,
     Transactions,
     Jobs,
-    Schedules,
-    Failures,
+    Tasks,
 }
 
 /// Whether `path` belongs to the console.
@@ -159,16 +168,14 @@ pub struct Console {
     leases: LeasePages,
     activity: Activity,
     past: Past,
-    job_details: JobDetails,
+    jobs: JobList,
+    tasks: Tasks,
     request_bytes_max: usize,
 }
 
 impl Console {
     pub(crate) fn new(path: &RequestPath, shared: &Shared) -> Self {
-        // Browsing must not make a prefix hot, so these reads are counted in a sketch that nobody reports.
-        let mut reader = Reader::clone(&path.reader);
-        reader.heat = HotPrefixes::default().for_thread();
-        let reader = Arc::new(reader);
+        let additions = Arc::new(Additions::new(path));
         Self {
             recorder: Arc::clone(&shared.recorder),
             authorizer: Arc::clone(&path.authorizer),
@@ -177,11 +184,12 @@ impl Console {
             polls: path.state.access.audit.is_some().then(|| Arc::clone(&shared.polls)),
             sessions: Sessions::new(path),
             surveyor: Surveyor::new(path, &shared.recorder, &shared.survey),
-            keys: Keys::new(path, &reader),
-            leases: LeasePages::new(path, &reader),
+            keys: Keys::new(path),
+            leases: LeasePages::new(path),
             activity: Activity::new(path),
             past: Past::new(path, &shared.recorder, &shared.charts),
-            job_details: JobDetails { reader },
+            jobs: JobList::new(path, &additions),
+            tasks: Tasks::new(path, &additions),
             // Enough for the longest key in base64.
             request_bytes_max: 2 * path.state.config.max_request_bytes,
         }
@@ -214,7 +222,7 @@ impl Console {
         // Other members trust this one, so it must know the current users before it requests their data.
         if matches!(
             kind,
-            Kind::Top | Kind::Clients | Kind::Minutes | Kind::Slow | Kind::Limits | Kind::Transactions | Kind::Advice
+            Kind::Top | Kind::Clients | Kind::Minutes | Kind::Prefixes | Kind::Slow | Kind::Limits | Kind::Transactions | Kind::Advice
         ) {
             self.node.read_point(OnLearner::Serve).await?;
         }
@@ -248,15 +256,16 @@ impl Console {
         session: &Session,
         body: &[u8],
     ) -> Result<Value, Error> {
-        let context = self.authorizer.context_of(&head.headers, &head.extensions);
+        let context = self.authorizer.context_of(&head.headers, &head.extensions).observing();
         self.authorizer.admit_call(&context, method).await?;
         match kind {
             Kind::Session => Ok(self.sessions.describe(session)),
             Kind::Overview => Ok(overview::describe(&*self.surveyor.recent().await, session.is_root)),
-            Kind::Charts => Ok(self.past.charts().await),
+            Kind::Charts => self.past.charts().await,
             Kind::Events => self.past.events(parse(body)?, session.is_root),
-            Kind::Minutes => Ok(self.past.minutes().await),
-            Kind::Slow => Ok(self.past.slow_calls().await),
+            Kind::Minutes => self.past.minutes().await,
+            Kind::Prefixes => self.past.prefixes().await,
+            Kind::Slow => self.past.slow_calls().await,
             Kind::Advice => Ok(self.activity.advice().await),
             Kind::Keys => self.keys.list(&context, &session.readable, parse(body)?).await,
             Kind::Value => self.keys.value(&context, parse(body)?).await,
@@ -264,11 +273,10 @@ impl Console {
             Kind::Top => self.activity.top(parse(body)?).await,
             Kind::Clients => self.activity.clients().await,
             Kind::Limits => Ok(self.activity.limits().await),
-            Kind::Leases => self.leases.page(&context, parse(body)?).await,
-            Kind::Transactions => self.activity.transactions().await,
-            Kind::Jobs => self.activity.jobs(context).await,
-            Kind::Schedules => self.job_details.schedules(&context).await,
-            Kind::Failures => self.job_details.failures(&context, parse(body)?).await,
+            Kind::Leases => self.leases.page(&context, session, parse(body)?).await,
+            Kind::Transactions => self.activity.transactions(&self.surveyor).await,
+            Kind::Jobs => self.jobs.list(&context, &session.readable).await,
+            Kind::Tasks => self.tasks.page(&context, parse(body)?).await,
         }
     }
 }

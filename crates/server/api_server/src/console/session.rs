@@ -9,7 +9,7 @@ use bytes::Bytes;
 use member::errors::Error;
 use member::request::{Authorizer, Context, RequestPath};
 use member::state::MemberState;
-use mvcc::{Auth, Need, Span};
+use mvcc::{Auth, Need, RangeRequest, Span};
 use serde_json::{Value, json};
 
 use super::json::{base64, id};
@@ -24,6 +24,17 @@ pub(super) struct Session {
     pub(super) is_root: bool,
     /// Sorted and disjoint.
     pub(super) readable: Vec<Interval>,
+}
+
+impl Session {
+    pub(super) fn may_read(&self, key: &Bytes) -> bool {
+        let started = &self.readable[..self.readable.partition_point(|interval| interval.key <= *key)];
+        started.last().is_some_and(|interval| interval.end.as_ref().is_none_or(|end| key < end))
+    }
+
+    pub(super) fn may_read_all(&self) -> bool {
+        self.readable == [Interval::of(Span::all())]
+    }
 }
 
 /// A range of keys.
@@ -43,6 +54,12 @@ impl Interval {
         };
         // A request must not name the empty key.
         Self { key: key.max(Bytes::from_static(&[0])), end }
+    }
+
+    /// The request that reads these keys.
+    pub(super) fn range(&self) -> RangeRequest {
+        let range_end = self.end.clone().unwrap_or(Bytes::from_static(&[0]));
+        RangeRequest { key: self.key.clone(), range_end, ..RangeRequest::default() }
     }
 
     /// The common keys, if there are any.
@@ -122,6 +139,14 @@ mod tests {
     fn overlapping_permissions_are_merged() {
         let granted = [("x", "\0"), ("b", "c"), ("a", "d"), ("d", "e"), ("k", ""), ("y", "z")];
         assert_eq!(union(granted.map(interval).into()), [("a", "e"), ("k", "k\0"), ("x", "\0")].map(interval));
+    }
+
+    #[test]
+    fn a_key_is_readable_from_the_start_of_an_interval_until_before_its_end() {
+        let session = Session { user: None, is_root: false, readable: [("b", "d"), ("x", "\0")].map(interval).into() };
+        let readable = ["a", "b", "c", "d", "x", "z"].map(|key| session.may_read(&key.into()));
+        assert_eq!(readable, [false, true, true, false, true, true]);
+        assert!(!session.may_read_all());
     }
 
     #[test]

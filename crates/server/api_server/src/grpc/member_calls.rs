@@ -102,6 +102,7 @@ impl MemberCalls {
             recorder::RESOURCES => encode_response(Ok(Response::new(self.recorder.resources(state)))),
             recorder::SAMPLES => encode_response(Ok(Response::new(self.recorder.samples()))),
             recorder::MINUTES => encode_response(Ok(Response::new(self.recorder.minutes()))),
+            recorder::PREFIXES => encode_response(Ok(Response::new(self.recorder.prefixes()))),
             recorder::SLOW_CALLS => encode_response(Ok(Response::new(self.recorder.slow_calls()))),
             TOP => encode_response(self.insight.top(decode_request(message)?).await),
             LIST_LIMITS => encode_response(Ok(Response::new(ListLimitsResponse {

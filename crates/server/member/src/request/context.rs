@@ -37,6 +37,8 @@ pub struct Context {
     pub(super) commit_protocol: Option<CommitProtocol>,
     /// Lifts the default of `--max-txn-ops`.
     pub(super) is_large_txn: bool,
+    /// Whether its reads only observe the store, as those of the console do.
+    is_observer: bool,
     /// Whether a put is exempt from the quotas of prefixes.
     pub(super) is_exempt_put: fn(&Put) -> bool,
     /// Receives the memory that a write reserves to read its response.
@@ -65,6 +67,7 @@ impl Context {
             ack: Ack::Majority,
             commit_protocol: None,
             is_large_txn: false,
+            is_observer: false,
             is_exempt_put: |_| false,
             response_permit: None,
         }
@@ -74,6 +77,17 @@ impl Context {
     #[must_use]
     pub fn unthrottled(self) -> Self {
         Self { requester: Requester::Internal, ..self }
+    }
+
+    /// The context of reads that must not make a prefix hot.
+    #[must_use]
+    pub fn observing(self) -> Self {
+        Self { is_observer: true, ..self }
+    }
+
+    /// Whether its reads are a load that clients cause, unlike those of the console and of the member itself.
+    pub(super) fn is_client_load(&self) -> bool {
+        !self.is_observer && !matches!(self.sender, Sender::Member)
     }
 
     /// Exempts some puts from the quotas of prefixes. The client must not be able to make them at will.

@@ -102,7 +102,6 @@ impl Progress {
 }
 
 /// Serves reads.
-#[derive(Clone)]
 pub struct Reader {
     pub(super) state: Arc<MemberState>,
     pub(super) throttle: Arc<Throttle>,
@@ -111,8 +110,7 @@ pub struct Reader {
     pub(super) feeds: Arc<Feeds>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) blocking: Arc<BlockingReads>,
-    /// Where its reads are counted.
-    pub heat: Arc<ThreadHeat>,
+    pub(super) heat: Arc<ThreadHeat>,
 }
 
 impl Reader {
@@ -121,7 +119,7 @@ impl Reader {
         Box::pin(async move {
             request.validate()?;
             let mut charges = self.throttle.admit_read(context, Subject::Range(&request)).await?;
-            self.count(&request);
+            self.count(context, &request);
             let ranged = self
                 .read(context, Subject::Range(&request), |source| self.read_range(context, source, &request))
                 .await?;
@@ -134,7 +132,9 @@ impl Reader {
     pub(super) fn txn<'a>(&'a self, context: &'a Context, txn: Txn) -> BoxFuture<'a, Result<TxnRead, Error>> {
         Box::pin(async move {
             let mut charges = self.throttle.admit_read(context, Subject::Txn(&txn)).await?;
-            accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+            if context.is_client_load() {
+                accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+            }
             let read = self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await?;
             drop(charges.pay(|| txn_bytes(&read.1)));
             Ok(read)
@@ -197,7 +197,7 @@ impl Reader {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
         let charges = self.throttle.admit_read(&context, Subject::Range(&request)).await?;
-        self.count(&request);
+        self.count(&context, &request);
         let recency = Subject::Range(&request).recency(context.consistency);
         let opened = retry_moved(&self.host(None), || self.open_source(&context, &request, recency)).await;
         let (verdict, source, opened_at) = self.authorizer.unless_superseded(&context, recency, opened).await?;
@@ -331,8 +331,10 @@ impl Reader {
         self.member.host(OnLearner::of(level))
     }
 
-    fn count(&self, request: &RangeRequest) {
-        KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end }.count(&self.heat);
+    fn count(&self, context: &Context, request: &RangeRequest) {
+        if context.is_client_load() {
+            KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end }.count(&self.heat);
+        }
     }
 
     async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {

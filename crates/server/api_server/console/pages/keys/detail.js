@@ -4,13 +4,13 @@ import { leaseLink, shortened, valuePreview } from "../../components/data.js";
 import { empty, loaded, notice, staleNotice } from "../../components/feedback.js";
 import { card, figures, pager } from "../../components/layout.js";
 import { table } from "../../components/table.js";
-import { FORBIDDEN } from "../../core/api.js";
+import { valueViewer } from "../../components/value.js";
+import { FORBIDDEN, INVALID_ARGUMENT } from "../../core/api.js";
 import { keyText, parseKey } from "../../core/bytes.js";
 import { h } from "../../core/dom.js";
 import { bytes, UNKNOWN } from "../../core/format.js";
 import { load } from "../../core/resource.js";
 import { href } from "../../core/route.js";
-import { valueViewer } from "./value.js";
 import { liveWatch } from "./watch.js";
 
 const TITLE_CHARACTERS_MAX = 2000;
@@ -29,7 +29,7 @@ export function keyPage({ params, signal }) {
   const value = load("value", { key, revision: address.revision }, { signal });
   const versions = load("history", { key, revision: address.until }, { signal });
   const watch = liveWatch(atob(key), `${atob(key)}\0`, signal);
-  const viewer = valueViewer();
+  const viewer = valueViewer("Value", "`sinew get` prints it all.");
   const refresh = () => [value, versions].forEach((resource) => resource.reload());
   const latest = h("a", { href: href("key", { key: address.key }) }, "Show the latest value");
 
@@ -46,7 +46,9 @@ export function keyPage({ params, signal }) {
     watch.view(),
     address.revision && notice("info", `This is the key as of revision ${address.revision}. `, latest),
     loaded(value, valueCards, "It needs read permission for this key."),
-    value.error?.status !== FORBIDDEN && loaded(versions, (page) => historyCard(page, address)),
+    value.error?.status !== FORBIDDEN &&
+      value.error?.code !== INVALID_ARGUMENT &&
+      loaded(versions, (page) => historyCard(page, address)),
   ];
 }
 

@@ -2,7 +2,7 @@
 
 import { keyLink, prefixLink, shortened, valuePreview } from "../../components/data.js";
 import { empty, loaded, notice, staleNotice } from "../../components/feedback.js";
-import { card, pager } from "../../components/layout.js";
+import { card, pager, searchForm } from "../../components/layout.js";
 import { table } from "../../components/table.js";
 import { keyText, parseKey, prefixEnd } from "../../core/bytes.js";
 import { h } from "../../core/dom.js";
@@ -47,7 +47,13 @@ export function keysPage({ params, session, signal }) {
   }
 
   return () => [
-    h("div.toolbar", {}, searchForm(prefix, search), h("button", { onclick: keys.reload }, "Refresh"), watch.button()),
+    h(
+      "div.toolbar",
+      {},
+      searchForm("Key prefix", "Prefix, such as /app/", prefix, search),
+      h("button", { onclick: keys.reload }, "Refresh"),
+      watch.button(),
+    ),
     !session.root && permissions(session.readable),
     watch.view(),
     path(prefix, flat),
@@ -65,26 +71,6 @@ export function keysPage({ params, session, signal }) {
       ),
     ]),
   ];
-}
-
-/** @type {(prefix: string, search: (prefix: string) => void) => View} */
-function searchForm(prefix, search) {
-  /** @param {SubmitEvent & { target: HTMLFormElement }} event */
-  function onsubmit(event) {
-    event.preventDefault();
-    search(String(new FormData(event.target).get("search")));
-  }
-  const input = h("input.data", {
-    name: "search",
-    type: "search",
-    value: prefix,
-    "aria-label": "Key prefix",
-    placeholder: "Prefix, such as /app/",
-    autocapitalize: "off",
-    autocomplete: "off",
-    spellcheck: "false",
-  });
-  return h("form.search", { role: "search", onsubmit }, input, h("button.primary", {}, "Search"));
 }
 
 /**

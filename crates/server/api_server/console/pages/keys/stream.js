@@ -1,6 +1,7 @@
 // Reads a watch from the member. A watch carries whole values, so it ends when it would become expensive.
 
 import { call, post } from "../../core/api.js";
+import { sentence } from "../../core/format.js";
 
 const WINDOW_MS = 5000;
 const WINDOW_EVENTS_MAX = 500;
@@ -32,7 +33,8 @@ export async function streamChanges(start, end, signal, onResult) {
     partial = lines.pop() ?? "";
     for (const line of lines) {
       const { result, error } = /** @type {WatchLine} */ (JSON.parse(line));
-      if (!result || result.canceled) return error?.message ?? result?.cancel_reason ?? "The member has cancelled it.";
+      if (!result || result.canceled)
+        return sentence(error?.message ?? result?.cancel_reason ?? "the member has cancelled it");
       usage.events += result.events?.length ?? 0;
       onResult(result);
     }

@@ -6,6 +6,7 @@ import { card } from "../../components/layout.js";
 import { cluster, HISTORY_MS } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
 import { bytes, cores, duration, number } from "../../core/format.js";
+import { loadHistory, missingUntilMs } from "../../core/history.js";
 import { load } from "../../core/resource.js";
 import { href } from "../../core/route.js";
 import { EVENTS_INTERVAL_MS, eventsTable } from "../events.js";
@@ -63,7 +64,7 @@ const CHARTS = [
 
 /** @type {Page} */
 export function loadCharts({ params, session, signal }) {
-  const history = load("charts", {}, { signal, intervalMs: HISTORY_INTERVAL_MS });
+  const history = loadHistory("charts", { signal, intervalMs: HISTORY_INTERVAL_MS });
   const events = load("events", {}, { signal, intervalMs: EVENTS_INTERVAL_MS });
   const minutes = Object.keys(SPANS).find((span) => span === params.get("minutes")) ?? String(HISTORY_MS / 60_000);
   /** @param {{ target: HTMLSelectElement }} event */
@@ -77,6 +78,7 @@ export function loadCharts({ params, session, signal }) {
     const samples = [...recorded, ...live].filter(({ unix_ms }) => unix_ms >= nowMs - 60_000 * Number(minutes));
     /** @param {Sample} sample */
     const remark = ({ members }) => (members < nodes.length ? `, ${members} of ${nodes.length} members` : "");
+    const incomplete = incompletePeriods(samples, history.data?.missing ?? [], nodes.length);
     return [
       h(
         "div.toolbar",
@@ -89,7 +91,7 @@ export function loadCharts({ params, session, signal }) {
       h(
         "div.charts",
         {},
-        CHARTS.map((chart) => lineChart({ ...chart, remark }, samples, events.data?.events)),
+        CHARTS.map((chart) => lineChart({ ...chart, remark, incomplete }, samples, events.data?.events)),
       ),
       card(
         "Latest events",
@@ -98,4 +100,17 @@ export function loadCharts({ params, session, signal }) {
       ),
     ];
   };
+}
+
+/**
+ * A sample covers the time since the previous one.
+ * @type {(samples: Sample[], missing: Missing[], members: number) => [number, number][]}
+ */
+function incompletePeriods(samples, missing, members) {
+  /** @type {[number, number][]} */
+  const periods = [[0, missingUntilMs(missing)]];
+  for (const [index, sample] of samples.entries()) {
+    if (index > 0 && sample.members < members) periods.push([samples[index - 1].unix_ms, sample.unix_ms]);
+  }
+  return periods;
 }

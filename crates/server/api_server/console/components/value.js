@@ -1,18 +1,18 @@
 // Shows one value as indented JSON, as text or as a hexadecimal dump.
 
-import { prose } from "../../components/feedback.js";
-import { card } from "../../components/layout.js";
-import { hex, keyText, valueText, visible } from "../../core/bytes.js";
-import { h, redraw } from "../../core/dom.js";
-import { bytes } from "../../core/format.js";
+import { hex, keyText, valueText } from "../core/bytes.js";
+import { h, redraw } from "../core/dom.js";
+import { bytes } from "../core/format.js";
+import { prose } from "./feedback.js";
+import { card } from "./layout.js";
 
 const DUMP_LINE_BYTES = 16;
 /** Without a limit, the indentation of deeply nested JSON would grow quadratically. */
 const DEPTH_MAX = 16;
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|\s+/g;
 
-/** @returns {(pair: Pair) => View} */
-export function valueViewer() {
+/** @type {(title: string, advice?: string) => (pair: Excerpt) => View} `advice` says how to get all of a long value. */
+export function valueViewer(title, advice = "") {
   let preferred = "";
 
   /** @param {string} name */
@@ -29,9 +29,9 @@ export function valueViewer() {
       h("button", { "aria-pressed": String(name === chosen), onclick: () => prefer(name) }, name),
     );
     const shown = atob(pair.value).length;
-    const truncation = `Showing the first ${bytes(shown)} of ${bytes(pair.value_bytes)}. \`sinew get\` prints it all.`;
+    const truncation = `Showing the first ${bytes(shown)} of ${bytes(pair.value_bytes)}. ${advice}`;
     return card(
-      "Value",
+      title,
       h("div.segments", {}, buttons),
       h(
         "pre.data.value",
@@ -45,14 +45,14 @@ export function valueViewer() {
 
 /**
  * The formats that suit a value, with the best one first.
- * @type {(pair: Pair) => Record<string, () => string>}
+ * @type {(pair: Excerpt) => Record<string, () => string>}
  */
 function formatsOf(pair) {
   const text = valueText(pair);
   const Hex = () => dump(atob(pair.value));
   if (text === null) return { Hex, Text: () => keyText(pair.value) };
-  const plain = { Text: () => visible(text, "\n\t"), Hex };
-  return isJsonDocument(text) ? { JSON: () => visible(indent(text), "\n"), ...plain } : plain;
+  const plain = { Text: () => text, Hex };
+  return isJsonDocument(text) ? { JSON: () => indent(text), ...plain } : plain;
 }
 
 /** @param {string} text */
