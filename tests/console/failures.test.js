@@ -1,10 +1,15 @@
 // What the console shows while nodes fail and return.
 
+import { setTimeout as sleep } from "node:timers/promises";
 import { card, click, open, suite } from "./support/browser.js";
 import { lists, shows } from "./support/checks.js";
 import { largeOverview } from "./support/synthetic.js";
 
-const { cluster, check } = suite((cluster) => cluster.start(3));
+let startedMs = 0;
+const { cluster, check } = suite(async (cluster) => {
+  await cluster.start(3);
+  startedMs = Date.now();
+});
 
 check("the failure of a backup stays text, and the history ID is shown", async (tab) => {
   const json = largeOverview();
@@ -48,4 +53,18 @@ check("a killed node, a lost quorum, an unreachable member and the recovery appe
   cluster.nodes.forEach((node) => cluster.serve(node));
   await lists(members, "State", ["Serving", "Serving", "Serving"]);
   await shows(banner, /^$/);
+});
+
+check("charts and lists mark the time before a member's restart", async (tab) => {
+  // A member that starts in the first five seconds of a cluster counts as one of its founders.
+  await sleep(Math.max(0, startedMs + 6000 - Date.now()));
+  await cluster.kill(cluster.nodes[2].process);
+  cluster.serve(cluster.nodes[2]);
+  for (const page of ["overview", "clients", "prefixes", "slow"]) {
+    await open(tab, page);
+    await shows(tab.locator(".notice"), /statistics from before its start are missing: .*node3 at \d\d:\d\d:\d\d\./);
+  }
+  await open(tab, "overview");
+  await shows(card(tab, "Requests"), /Shaded times lack a member's statistics/);
+  await card(tab, "Requests").locator(".incomplete[d^=M]").waitFor();
 });

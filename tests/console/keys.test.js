@@ -121,6 +121,19 @@ check("binary, large and JSON values are shown faithfully", async (tab) => {
   await assertUsable(tab);
 });
 
+check("valid text in a value appears as written, and keys keep their escapes", async (tab) => {
+  const emoji = "❤️ 👨‍👩‍👧";
+  await cluster.put(`/text/${emoji}`, `{"love":"${emoji}"}`);
+  await cluster.put("/text/lines", "one\r\ntwo\u00a0\ufffd\r\n");
+  await open(tab, "keys?prefix=/text/");
+  await lists(card(tab, "Results"), "Value", ["one two\u00a0\ufffd ", `{"love":"${emoji}"}`]);
+  await tab.getByRole("link", { name: "/text/❤\\xef\\xb8\\x8f" }).click();
+  await tab.locator("pre").selectText();
+  assert.deepEqual(JSON.parse(await tab.evaluate(() => String(getSelection()))), { love: emoji });
+  await open(tab, "key?key=/text/lines");
+  assert.equal(await tab.textContent("pre"), "one\r\ntwo\u00a0\ufffd\r\n");
+});
+
 check("history shows old values, deletions and compaction", async (tab) => {
   const first = await cluster.put("story", "one");
   await cluster.put("story", "two");

@@ -1,7 +1,7 @@
 // The console with authentication on.
 
 import assert from "node:assert/strict";
-import { card, click, open, suite } from "./support/browser.js";
+import { card, click, logIn, open, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
 import { eventually } from "./support/cluster.js";
 
@@ -15,6 +15,9 @@ const HOSTILE_SHOWN = String.raw`<img/src=x>\xe2\x80\xaeeve`;
 const { cluster, check } = suite(async (cluster) => {
   await cluster.start(1, "--bcrypt-cost=4", "--warning-unary-request-duration=1us");
   for (const key of [...READABLE, ...HIDDEN]) await cluster.put(key, HIDDEN.includes(key) ? "classified" : "public");
+  await cluster.lease(0xa1, "/mail/lock/a1");
+  await cluster.lease(0xb2, "/vault/lock/b2");
+  await cluster.lease(0xc3);
   const commands = [
     "user add root:secret",
     "user grant-role root root",
@@ -28,26 +31,31 @@ const { cluster, check } = suite(async (cluster) => {
     "limit set app --prefix=/app/ --keys=10",
     `limit set hostile-prefix --prefix=${HOSTILE} --bytes=1MiB`,
     `limit set hostile-user --client-user=${HOSTILE} --write-bytes-per-second=1000KiB`,
+    "queue create mail",
+    "queue create payroll",
+    "queue add mail hello --id=order-7",
+    "user add producer:secret",
+    "role add mail",
+    "role grant-permission mail read sinew-jobs/mail: --prefix",
+    "role grant-permission mail read /mail/ --prefix",
+    "user grant-role producer mail",
     "auth enable",
   ];
   for (const command of commands) await cluster.run(...command.split(" "));
 });
 
-/** @type {(tab: import("playwright-core").Page, user: string, password?: string) => Promise<void>} */
-async function logIn(tab, user, password = "secret") {
-  await tab.getByLabel("User").fill(user);
-  await tab.getByLabel("Password").fill(password);
-  await tab.keyboard.press("Enter");
-}
-
 check("nothing is shown before login or after logout", async (tab) => {
-  await tab.goto("/console#/keys?flat=1");
+  await tab.goto("/console#/keys?flat=1&prefix=/");
   await logIn(tab, "root", "wrong");
   await shows(tab.getByRole("alert"), /Login failed/);
   assert.doesNotMatch(await tab.content(), /node1|\/app\/|classified/);
   await assertUsable(tab);
   await logIn(tab, "root");
-  await lists(card(tab, "Results"), "Key", [...READABLE, ...HIDDEN].sort());
+  await lists(
+    card(tab, "Results"),
+    "Key",
+    [...READABLE, ...HIDDEN, "/mail/lock/a1 leased", "/vault/lock/b2 leased"].sort(),
+  );
   await click(tab, "Log out");
   assert.doesNotMatch(await tab.content(), /node1|\/app\/|classified/);
   await tab.reload();
@@ -70,7 +78,15 @@ check("a restricted user sees and watches only their keys", async (tab) => {
     "Value",
     READABLE.map(() => "changed"),
   );
-  for (const page of ["key?key=/payroll/boss", "prefixes", "clients", "slow", "limits", "transactions", "jobs"]) {
+  for (const page of [
+    "key?key=/payroll/boss",
+    "prefixes",
+    "clients",
+    "slow",
+    "limits",
+    "transactions",
+    "tasks?name=mail",
+  ]) {
     await click(tab, "Overview");
     await shows(card(tab, "Members"), /node1/);
     await tab.goto(`#/${page}`);
@@ -92,6 +108,28 @@ check("a restricted user sees the charts, the resources and the events, but no c
   await shows(card(tab, "Nodes and zones"), /CPU .* memory/);
   await click(tab, "Leases and locks");
   await shows(card(tab, "Leases"), /No leases/);
+});
+
+check("the user of one queue sees it and its tasks, and no other", async (tab) => {
+  await tab.goto("#/jobs");
+  await logIn(tab, "producer");
+  await lists(card(tab, "Queues"), "Queue", ["mail"]);
+  await click(tab, "mail");
+  await lists(card(tab, "All tasks of mail"), "Task", ["order-7"]);
+  await open(tab, "jobs?failed=mail");
+  await shows(card(tab, "Failed tasks of mail"), /No tasks found/);
+  for (const name of ["payroll", "absent"]) {
+    await open(tab, `tasks?name=${name}`);
+    await shows(tab.locator("main"), /Your user may not see this/);
+  }
+});
+
+check("a user sees their own leases and locks among those of others", async (tab) => {
+  await tab.goto("#/leases");
+  await logIn(tab, "producer");
+  await lists(card(tab, "Leases"), "Lease", ["a1"]);
+  await lists(card(tab, "Locks and elections"), "Name", ["/mail/lock"]);
+  assert.doesNotMatch(await tab.content(), /vault/);
 });
 
 check("limits show their usage, and their subjects as text", async (tab) => {

@@ -1,15 +1,16 @@
 // The pages about activity, and what holds for every page.
 
 import assert from "node:assert/strict";
-import { card, click, open, PAGES, suite } from "./support/browser.js";
+import { card, click, open, PAGES, search, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
 import { eventually } from "./support/cluster.js";
-import { floodedHour, lockWait, storedPrefix } from "./support/synthetic.js";
+import { floodedHour, lockWait, lostPartition, storedPrefix } from "./support/synthetic.js";
 import { populate, startLoad } from "./support/workload.js";
 
 const { cluster, check } = suite(async (cluster) => {
   await cluster.start(1);
   await populate(cluster);
+  await Promise.all(Array.from({ length: 200 }, (_, index) => cluster.put(`shop/cart/${index}`, "")));
   startLoad(cluster, 20);
 });
 
@@ -22,7 +23,7 @@ check("the charts, hot prefixes and clients show the load", async (tab) => {
   await shows(card(tab, "Latency"), /Write p99\s+[\d.]+ m?s/);
   assert.equal(await tab.evaluate(() => String(getSelection())), "node1", "the selection survives updates");
   await click(tab, "Hot prefixes");
-  await shows(card(tab, "Prefixes"), /^\/orders\/\S+\s+[1-9].*^\/config\//ms);
+  await shows(card(tab, "Prefixes"), /last ten seconds.*^\/orders\/\S+\s+[1-9].*^\/config\//ms);
   await click(tab, "Clients");
   await shows(card(tab, "Busiest clients"), /127\.0\.0\.1\s+[1-9]/);
   await shows(card(tab, "Open connections"), /127\.0\.0\.1\s+[1-9]/);
@@ -78,6 +79,21 @@ check("a lock shows its holder and waiter, and a key links to its lease", async 
   await lists(card(tab, "Leases"), "TTL", ["1 h 0 min"]);
 });
 
+check("locks do not depend on the page of leases, and are found by name", async (tab) => {
+  await Promise.all(Array.from({ length: 120 }, (_, index) => cluster.lease(2 + index)));
+  await cluster.lease(1, "/locks/backup/1");
+  const locks = card(tab, "Locks and elections");
+  await open(tab, "leases");
+  await lists(locks, "Name", ["/locks/backup", "/locks/deploy"]);
+  await card(tab, "Leases").getByRole("link", { name: "Next" }).click();
+  await shows(card(tab, "Leases").locator("td").first(), /^33$/);
+  await lists(locks, "Name", ["/locks/backup", "/locks/deploy"]);
+  await search(tab, "Name of a lock", "/locks/deploy");
+  await lists(locks, "Name", ["/locks/deploy"]);
+  await search(tab, "Name of a lock", "/config");
+  await shows(locks, /This lock is not held/);
+});
+
 check("a job shows its progress", async (tab) => {
   await open(tab, "jobs");
   await shows(card(tab, "All jobs"), /rollout\s+0% · 0 of 4\s+Needs a worker/);
@@ -103,7 +119,7 @@ check("a queue shows its backlog, and the IDs of failed tasks", async (tab) => {
   await shows(card(tab, "Queues"), /mail\s+Open\s+1\s+\S+ m?s\s+1\s+0\s+0/);
   const worker = cluster.spawn("queue", "work", "mail", "--", "sh", "-c", "echo 'no mailbox' >&2; exit 1");
   await click(tab, "1 error");
-  await shows(card(tab, "Failed tasks of mail"), /order-7\s+1\s.*no mailbox/s);
+  await shows(card(tab, "Failed tasks of mail"), /order-7\s+Failed\s+hello\s.*exit code 1/s);
   await cluster.kill(worker);
 });
 
@@ -121,6 +137,34 @@ check("transactions show who waits for whom", async (tab) => {
   await tab.route("**/api/transactions", (route) => route.fulfill({ json: lockWait() }));
   await shows(card(tab, "Who waits for whom"), /waiter\s+holder\s+3/);
   await shows(card(tab, "Open transactions"), /blocks 1 request[^]*3: prepared[^]*3: waiting for admission/);
+});
+
+check("badges tell stalled, waiting and finished transactions apart, and name the lost partition", async (tab) => {
+  await tab.route("**/api/transactions", (route) => route.fulfill({ json: lostPartition() }));
+  await open(tab, "transactions");
+  const lost = "partition 5 is unavailable";
+  const states = [`Stalled${lost}blocks 1 request`, "Waiting", `Committed${lost}`, `Aborted${lost}`, "Running"];
+  await lists(card(tab, "Open transactions"), "State", states);
+});
+
+check("a malformed address gets a plain sentence", async (tab) => {
+  const addresses = [
+    "key",
+    "key?key=a&revision=x",
+    "events?skip=x",
+    "leases?id=x",
+    "leases?skip=-1",
+    "prefixes?member=x",
+  ];
+  for (const address of [...addresses, "tasks", "tasks?name=rollout&state=x", "tasks?name=rollout&from=eA"]) {
+    await open(tab, address);
+    await shows(tab.locator("main"), /This address is not valid/);
+    assert.doesNotMatch(await tab.innerText("main"), /request failed|sinew:/);
+  }
+  await open(tab, "clients?member=f");
+  await shows(tab.locator("main"), /^The cluster has no member with the ID f\.$/m);
+  await open(tab, "key?key=a&revision=99999999");
+  await shows(tab.locator("main"), /Required revision is a future revision\./);
 });
 
 check("only the current page of a visible tab polls", async (tab) => {
@@ -147,7 +191,8 @@ check("only the current page of a visible tab polls", async (tab) => {
 });
 
 check("a very long list of leases is not refreshed", async (tab) => {
-  await tab.route("**/api/leases", (route) => route.fulfill({ json: { count: 10_001, leases: [], locks: [] } }));
+  const json = { count: 10_001, next: null, leases: [], locks: { held: [], next: null }, expensive: true };
+  await tab.route("**/api/leases", (route) => route.fulfill({ json }));
   await open(tab, "leases");
   await shows(tab.getByRole("main"), /too many leases or keys for live updates.*10,001 leases/s);
 });
@@ -177,6 +222,13 @@ check("the members have recorded the load and its client while no page was open"
   });
   await open(tab, "clients");
   await shows(card(tab, "Busiest clients of the last hour"), /127\.0\.0\.1\s+[1-9].*KV\/Range/s);
+});
+
+check("a burst stays among the prefixes of the last hour", async (tab) => {
+  await open(tab, "prefixes");
+  const isBurst = { hasText: "shop/cart/" };
+  await shows(card(tab, "Prefixes").getByRole("row").filter(isBurst).locator('[data-label="Requests/s"]'), /^0$/);
+  await shows(card(tab, "Busiest prefixes of the last hour").getByRole("row").filter(isBurst), /\d\d:\d\d to/);
 });
 
 check("planted low contrast, overflow and a request outside the console are found", async (tab, problems) => {

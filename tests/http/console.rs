@@ -101,7 +101,8 @@ fn only_its_own_pages_reach_the_console_and_cannot_write() {
                 "Host: a.example\r\nOrigin: http://a.example\r\nSec-Fetch-Site: same-origin",
                 421,
             ),
-            ("GET /console/api/overview", "Host: a.example", 405),
+            ("GET /console/main.js", "Host: a.example\r\nOrigin: http://a.example", 200),
+            ("GET /console/api/overview", "Host: a.example\r\nOrigin: http://a.example", 405),
             ("GET /console/api/watch", "Host: localhost", 405),
             ("POST /console/api/kv/put", "Host: localhost", 404),
             ("POST /console/api/../../v3/kv/put", "Host: localhost", 404),
@@ -180,6 +181,7 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         for (name, lease) in [("app/lock", 0xb), ("app/lock", 0xa), ("secret", 0xc), ("sinew-jobs/worker", 1)] {
             contend(&client, name, lease).await;
         }
+        client.put_request(PutRequest { lease: 0xb, ..put_request("vault", "") }).await.expect("a put");
         cluster.succeeds(0, &["limit", "set", "hidden", "--prefix=secret/", "--keys=1"]).await;
         let mut admin = Admin::new(client.channel());
         admin.add_user("app", Some((Type::Read, "app/", "app0"))).await;
@@ -188,9 +190,9 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         let anonymous = Console::at(cluster.nodes[0].endpoint());
         let (app, root) = (anonymous.login("app").await, anonymous.login("root").await);
         let secret = json!({"key": base64("secret/c")});
-        let open = ["session", "overview", "charts", "events", "keys"].map(|name| (name, json!({}), 200));
+        let open = ["session", "overview", "charts", "events", "keys", "jobs", "leases"].map(|name| (name, json!({}), 200));
         let closed =
-            ["top", "clients", "minutes", "slow", "limits", "transactions", "advice", "jobs", "schedules", "leases"]
+            ["top", "clients", "minutes", "prefixes", "slow", "limits", "transactions", "advice"]
                 .map(|name| (name, json!({}), 403));
         let keyed =
             [("value", secret.clone(), 403), ("history", secret.clone(), 403), ("leases", json!({"id": "c"}), 403)];
@@ -204,16 +206,20 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
             let (_, mut watch) = console.open("watch", json!({"create_request": secret})).await;
             assert_eq!(watch.result().await["canceled"] == true, is_refused);
         }
-        assert_eq!(app.call("failures", json!({"job": "a"})).await.status, 403);
+        assert_eq!(app.call("tasks", json!({"name": "a"})).await.status, 403);
         assert_eq!(app.call("keys", json!({"directories": true})).await.ok()["directories"], json!([base64("app/")]));
         let page = app.call("keys", json!({})).await.ok();
         assert_eq!(column(&page["pairs"], "/key"), json!(["app/lock/a", "app/lock/b"].map(base64)));
         assert_eq!(page["count"], 2);
         assert_eq!(anonymous.login("writer").await.call("keys", json!({})).await.ok()["pairs"], json!([]));
-        let own = app.call("leases", json!({"id": "a"})).await.ok();
-        assert_eq!(column(&own["locks"][0]["queue"], "/lease"), json!(["b", "a"]));
-        assert_eq!(column(&root.call("leases", json!({"from": "b"})).await.ok()["leases"], "/id"), json!(["b", "c"]));
-        assert_eq!(root.call("leases", json!({"id": "1"})).await.ok()["locks"], json!([]));
+        let own = app.call("leases", json!({})).await.ok();
+        assert_eq!((column(&own["leases"], "/id"), &own["count"]), (json!(["a", "b"]), &Value::Null));
+        assert_eq!(column(&own["leases"], "/key_count"), json!([1, 1]));
+        assert_eq!(column(&own["locks"]["held"], "/holder/keys"), json!([[]]));
+        assert_eq!(column(&own["locks"]["held"][0]["queue"], "/lease"), json!(["b", "a"]));
+        assert_eq!(app.call("leases", json!({"lock": base64("secret")})).await.status, 403);
+        assert_eq!(column(&root.call("leases", json!({"skip": 2})).await.ok()["leases"], "/id"), json!(["b", "c"]));
+        assert_eq!(column(&root.call("leases", json!({})).await.ok()["locks"]["held"], "/name"), json!(["app/lock", "secret"].map(base64)));
         root.overview_when(|now| now["nodes"][0]["zone"] == "east").await;
         assert_eq!(app.call("overview", json!({})).await.ok()["nodes"][0]["zone"], "");
         root.overview_when(|now| now["findings"].to_string().contains("hidden")).await;
@@ -229,6 +235,39 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
             if [count("api/overview"), count("api/top")] == [1, 2] { Ok(()) } else { Err(log) }
         })
         .await;
+    });
+}
+
+#[test]
+fn locks_are_paged_and_none_is_omitted_silently() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let (client, console) = (cluster.client(0), Console::at(cluster.nodes[0].endpoint()));
+        contend(&client, "many/first", 1).await;
+        for number in 0..102 {
+            let put = PutRequest { lease: 1, ..put_request(&format!("many/{number}/1"), "") };
+            client.put_request(put).await.expect("a put");
+        }
+        contend(&client, "last", 2).await;
+        let first = console.call("leases", json!({})).await.ok()["locks"].take();
+        assert_eq!(json!([first["held"].as_array().map(Vec::len), first["omitted"]]), json!([100, 3]));
+        let second = console.call("leases", json!({"locks_skip": first["next"]})).await.ok()["locks"].take();
+        assert_eq!(json!([column(&second["held"], "/name"), second["next"]]), json!([[base64("last")], null]));
+    });
+}
+
+#[test]
+fn reads_of_the_console_and_of_the_member_make_no_prefix_hot() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let console = Console::at(cluster.nodes[0].endpoint());
+        cluster.succeeds(0, &["queue", "create", "mail"]).await;
+        assert_eq!(column(&console.call("jobs", json!({})).await.ok()["queues"], "/name"), json!(["mail"]));
+        console.call("tasks", json!({"name": "mail"})).await.ok();
+        let top = console.call("top", json!({})).await.ok();
+        let of_jobs = |prefix: &&Value| prefix["prefix"].as_str().expect("a key").starts_with(&base64("sinew-job"));
+        let reads = top["prefixes"].as_array().expect("a list").iter().filter(of_jobs).map(|it| &it["reads_per_second"]);
+        assert_eq!(reads.filter_map(Value::as_f64).reduce(f64::max), Some(0.0), "{top}");
     });
 }
 
@@ -300,10 +339,10 @@ mod slow {
             assert_eq!(top["member"], other["id"]);
             assert_eq!(column(&top["largest"], "/key"), json!([base64("a")]));
             assert!(other["memory_bytes"].as_u64() > Some(0) && other["disk_bytes"].as_u64() > Some(0), "{other}");
-            for name in ["charts", "minutes", "slow"] {
+            for name in ["charts", "minutes", "prefixes", "slow"] {
                 eventually("every member sends its records", || async {
                     let missing = console.call(name, json!({})).await.ok()["missing"].take();
-                    if missing == json!([]) { Ok(()) } else { Err(missing.to_string()) }
+                    if missing.as_array().expect("a list").iter().all(|it| !it["until_unix_ms"].is_null()) { Ok(()) } else { Err(missing.to_string()) }
                 })
                 .await;
             }
@@ -315,7 +354,9 @@ mod slow {
             let finding = format!("{} does not respond", other["name"].as_str().expect("a name"));
             assert!(risky["findings"].to_string().contains(&finding), "{risky}");
             assert_eq!(risky["nodes"][2]["memory_bytes"], Value::Null);
-            assert_eq!(console.call("slow", json!({})).await.ok()["missing"], json!([other["id"]]));
+            let missing = console.call("slow", json!({})).await.ok()["missing"].take();
+            let silent = json!({"member": other["id"], "until_unix_ms": null});
+            assert!(missing.as_array().expect("a list").contains(&silent), "{missing}");
             let status = ctl(&console.endpoint, "", &["status", "-w", "json"]).output;
             let status: Value = serde_json::from_str(&status).expect("JSON");
             assert_eq!(risky["failures_tolerated"], status["failures_left"]);

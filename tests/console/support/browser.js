@@ -22,7 +22,7 @@ export const PAGES = [
   "jobs",
 ];
 
-/** @import { Browser, Page as Tab } from "playwright-core" */
+/** @import { Browser, BrowserContextOptions, Page as Tab } from "playwright-core" */
 
 export function launch() {
   const executablePath = process.env.PATH?.split(delimiter)
@@ -34,7 +34,7 @@ export function launch() {
 
 /**
  * Starts a cluster for the tests of a file. `check` defines a test that has its own tab, and that also fails after any
- * problem that `recordProblems` finds.
+ * problem that `recordProblems` finds. Its `settings` may choose a certificate, or another `url` than the first node's.
  * @param {(cluster: Cluster) => Promise<void>} prepare
  */
 export function suite(prepare) {
@@ -47,12 +47,17 @@ export function suite(prepare) {
   });
   after(() => Promise.all([browser?.close(), cluster.stop()]));
 
-  /** @type {(name: string, body: (tab: Tab, problems: string[]) => Promise<void>) => void} */
-  function check(name, body) {
+  /**
+   * @param {string} name
+   * @param {(tab: Tab, problems: string[]) => Promise<void>} body
+   * @param {() => BrowserContextOptions & { url?: string }} [settings]
+   */
+  function check(name, body, settings) {
     test(name, async (context) => {
-      const tab = await browser.newPage({ baseURL: `${cluster.url}/console/` });
+      const { url = cluster.url, ...options } = settings?.() ?? {};
+      const tab = await browser.newPage({ baseURL: `${url}/console/`, ...options });
       tab.setDefaultTimeout(TIMEOUT_MS);
-      const problems = await recordProblems(tab, cluster.url);
+      const problems = await recordProblems(tab, url);
       try {
         await body(tab, problems);
         assert.deepEqual(problems, []);
@@ -78,6 +83,19 @@ export function click(tab, name) {
     .getByRole("button", { name, exact: true })
     .or(tab.getByRole("link", { name, exact: true }))
     .click();
+}
+
+/** @type {(tab: Tab, user: string, password?: string) => Promise<void>} */
+export async function logIn(tab, user, password = "secret") {
+  await tab.getByLabel("User").fill(user);
+  await tab.getByLabel("Password").fill(password);
+  await tab.keyboard.press("Enter");
+}
+
+/** @type {(tab: Tab, label: string, text: string) => Promise<void>} */
+export async function search(tab, label, text) {
+  await tab.getByLabel(label).fill(text);
+  await tab.keyboard.press("Enter");
 }
 
 /**

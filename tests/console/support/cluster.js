@@ -41,13 +41,44 @@ export class Cluster {
   /** @type {Set<ChildProcess>} */
   #running = new Set();
   #directory = mkdtempSync(join(tmpdir(), "sinew-console-"));
+  #scheme = "http";
+  /** @type {string[]} */
+  #clientFlags = [];
+
+  /**
+   * Generates certificates for the members and for these users, such as `server.crt` and `USER.key`, as a `file`.
+   * @param {string[]} users
+   */
+  async certify(...users) {
+    for (const flags of [[], users.map((user) => `--client=${user}`)]) {
+      await promisify(execFile)(BINARY, ["cert", this.#directory, ...flags], { timeout: TIMEOUT_MS });
+    }
+  }
+
+  /**
+   * Generates certificates, and makes commands use that of the first user.
+   * Resolves to the flags with which `start` serves clients with TLS.
+   * @param {string[]} users
+   */
+  async secure(...users) {
+    await this.certify(...users);
+    this.#scheme = "https";
+    const [certificate, key] = [this.file(`${users[0]}.crt`), this.file(`${users[0]}.key`)];
+    this.#clientFlags = [`--cacert=${this.file("ca.crt")}`, `--cert=${certificate}`, `--key=${key}`];
+    return [`--cert-file=${this.file("server.crt")}`, `--key-file=${this.file("server.key")}`];
+  }
+
+  /** @param {string} name */
+  file(name) {
+    return join(this.#directory, name);
+  }
 
   /** @type {(size: number, ...flags: string[]) => Promise<void>} */
   async start(size, ...flags) {
     process.once("exit", () => this.#running.forEach((child) => child.kill("SIGKILL")));
     const peers = [];
     for (let index = 0; index < size; index++) {
-      const [name, url, peer] = [`node${index + 1}`, await freeUrl(), await freeUrl()];
+      const [name, url, peer] = [`node${index + 1}`, await freeUrl(this.#scheme), await freeUrl()];
       const data = join(this.#directory, name);
       const own = [
         `--name=${name}`,
@@ -89,19 +120,20 @@ export class Cluster {
 
   /** @param {string[]} command Must succeed. */
   async run(...command) {
-    const full = [...this.#addressed(command), "--command-timeout=60s"];
+    const full = [...this.#addressed(command), ...this.#clientFlags, "--command-timeout=60s"];
     return (await promisify(execFile)(BINARY, full, { timeout: TIMEOUT_MS })).stdout;
   }
 
   /** @type {(key: string | Buffer, value: string | Buffer) => Promise<string>} Resolves to the revision. */
   async put(key, value) {
-    const body = JSON.stringify({
-      key: Buffer.from(key).toString("base64"),
-      value: Buffer.from(value).toString("base64"),
-    });
-    const response = await fetch(`${this.url}/v3/kv/put`, { method: "POST", body });
-    if (!response.ok) throw new Error(await response.text());
-    return (await response.json()).header.revision;
+    const request = { key: Buffer.from(key).toString("base64"), value: Buffer.from(value).toString("base64") };
+    return (await this.#post("kv/put", request)).header.revision;
+  }
+
+  /** @type {(id: number, key?: string) => Promise<void>} Grants a lease, and attaches the key to it. */
+  async lease(id, key) {
+    await this.#post("lease/grant", { ID: id, TTL: 3600 });
+    if (key) await this.#post("kv/put", { key: btoa(key), lease: id });
   }
 
   /** @param {ChildProcess} [child] */
@@ -114,6 +146,13 @@ export class Cluster {
     rmSync(this.#directory, { recursive: true });
   }
 
+  /** @type {(method: string, request: object) => Promise<{ header: { revision: string } }>} */
+  async #post(method, request) {
+    const response = await fetch(`${this.url}/v3/${method}`, { method: "POST", body: JSON.stringify(request) });
+    if (!response.ok) throw new Error(await response.text());
+    return response.json();
+  }
+
   /** @param {string[]} command */
   #addressed(command) {
     const isComplete = command[0] === "serve" || command.some((word) => word.startsWith("--endpoints="));
@@ -122,13 +161,13 @@ export class Cluster {
 }
 
 /** Each port is tried with a request, because `fetch` and browsers refuse some free ports, such as 10080. */
-function freeUrl() {
+export function freeUrl(scheme = "http") {
   return eventually(async () => {
     const port = PORT_MIN + (portsTried++ % (PORT_END - PORT_MIN));
     const url = `http://127.0.0.1:${port}`;
     const server = createServer((_, response) => response.setHeader("connection", "close").end());
     await once(server.listen(port, "127.0.0.1"), "listening");
     await fetch(url).finally(() => once(server.close(), "close"));
-    return url;
+    return url.replace("http", scheme);
   });
 }

@@ -85,6 +85,7 @@ export function lockWait() {
   };
   return {
     silent: [],
+    unavailable: [],
     transactions: [
       {
         ...common,
@@ -102,6 +103,34 @@ export function lockWait() {
         parts: [{ partition: 3, state: "unknown", step: "waiting for admission", waits_for: ["holder"] }],
       },
     ],
+  };
+}
+
+/**
+ * Partition 5 is unavailable. The holder of `lockWait` needs it, as do a committed and an aborted transaction.
+ * @returns {Responses["transactions"]}
+ */
+export function lostPartition() {
+  const [holder, waiter] = lockWait().transactions;
+  /** @type {(id: string, state: Transaction["parts"][0]["state"]) => Transaction} */
+  const transaction = (id, state) => {
+    const part = holder.parts[0];
+    return {
+      ...holder,
+      id,
+      blocked: 0,
+      parts: [
+        { ...part, state },
+        { ...part, partition: 5, state: "unknown" },
+      ],
+    };
+  };
+  const stalled = { ...transaction("holder", "prepared"), blocked: 1 };
+  const ended = [transaction("won", "committed"), transaction("lost", "aborted")];
+  return {
+    silent: [],
+    unavailable: [5],
+    transactions: [stalled, waiter, ...ended, { ...holder, id: "other", blocked: 0 }],
   };
 }
 
@@ -141,7 +170,7 @@ export function floodedHour(user, text) {
   });
   const events = [{ sequence: "1", unix_ms: nowMs - 600_000, kind: "alarm", warning: true, text, reason: text }];
   return {
-    charts: { samples, missing: [idOf(1)] },
+    charts: { samples, missing: [{ member: idOf(1), until_unix_ms: null }] },
     minutes: { minutes, missing: [] },
     events: { events, count: 1, next: null, incomplete: "" },
   };
