@@ -34,6 +34,8 @@ const { cluster, check } = suite(async (cluster) => {
     "queue create mail",
     "queue create payroll",
     "queue add mail hello --id=order-7",
+    "queue schedule mail digest --every=8760h",
+    "queue schedule payroll salaries --every=8760h",
     "user add producer:secret",
     "role add mail",
     "role grant-permission mail read sinew-jobs/mail: --prefix",
@@ -114,6 +116,8 @@ check("the user of one queue sees it and its tasks, and no other", async (tab) =
   await tab.goto("#/jobs");
   await logIn(tab, "producer");
   await lists(card(tab, "Queues"), "Queue", ["mail"]);
+  await lists(card(tab, "Schedules"), "Schedule", ["mail:digest"]);
+  await lists(card(tab, "Schedules"), "Times", ["Every 365 days"]);
   await click(tab, "mail");
   await lists(card(tab, "All tasks of mail"), "Task", ["order-7"]);
   await open(tab, "jobs?failed=mail");

@@ -321,6 +321,7 @@ interface Task {
 interface Schedule {
   name: string;
   cron: string;
+  every_ms: number | null;
   zone: string;
   next_unix_ms: number | null;
   skipped: number;

@@ -34,12 +34,18 @@ function schedulesCard({ listed, more }) {
     more && `The first ${listed.length}`,
     table(listed, (row) => row.name, [
       ["Schedule", (row) => h("strong", {}, visible(row.name))],
-      ["Times", (row) => [h("span.data", {}, visible(row.cron)), h("small", {}, visible(row.zone))], "wide"],
+      ["Times", times, "wide"],
       ["Next time", (row) => (row.next_unix_ms === null ? UNKNOWN : moment(row.next_unix_ms))],
       ["Current job", (row) => (row.running ? h("span.data", {}, visible(row.running)) : UNKNOWN)],
       ["Skipped", (row) => number(row.skipped), "number"],
     ]),
   );
+}
+
+/** @param {Schedule} schedule */
+function times({ cron, zone, every_ms }) {
+  if (every_ms !== null) return `Every ${duration(every_ms)}`;
+  return [h("span.data", {}, visible(cron)), h("small", {}, visible(zone))];
 }
 
 /** @param {Queue[]} queues */

@@ -74,7 +74,7 @@ function listCard({ queue, tasks, next }, { name, state, from }) {
     : `The ${queue ? "queue" : "job"} has no ${from && "further "}such tasks.`;
   return card(
     `${capitalized(state || "all")} tasks of ${visible(name)}`,
-    queue ? "Newest first" : "Last first",
+    queue ? "Newest first, by due time or last run" : "Last first",
     tasks.length > 0 ? listed : empty("No tasks found", advice),
     pager({
       Newest: from && href("tasks", { name, state }),
@@ -90,7 +90,7 @@ function taskViewer(name) {
   return (task) => [
     h("p.data.path", {}, `${visible(name)}/${visible(task.id)}`),
     figures({
-      State: [stateBadge(task), task.replaced && h("small", {}, "by a later task")],
+      State: [stateBadge(task), task.replaced && h("small", {}, "a replacement waits")],
       "Failed attempts": number(task.failures),
       Conflicts: number(task.conflicts),
       ...Object.fromEntries(times(task)),

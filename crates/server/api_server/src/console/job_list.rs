@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
+use bytes::Bytes;
 use job_service::{Additions, JobsService, QueuesService};
 use jobs::schedule::{self, Planned};
 use jobs::{keys, txn};
@@ -38,7 +39,7 @@ impl JobList {
         let mut jobs = self.jobs.visible_to(context.clone()).await?;
         let queues = self.queues.visible_to(context.clone()).await?;
         jobs.retain(|job| queues.binary_search_by(|queue| queue.queue.cmp(&job.job)).is_err());
-        let schedules = self.schedules(context, readable).await?;
+        let schedules = self.schedules(context, readable, &queues).await?;
         Ok(json!({
             "jobs": jobs.iter().map(job).collect::<Value>(),
             "queues": queues.iter().map(queue).collect::<Value>(),
@@ -46,12 +47,25 @@ impl JobList {
         }))
     }
 
-    async fn schedules(&self, context: &Context, readable: &[Interval]) -> Result<Value, Error> {
-        let prefix = keys::schedules();
-        let all = Interval::of(Span::new(&prefix, &txn::end_of(&prefix)));
+    /// The users of a queue may list its schedules, although they need not be allowed to read those keys.
+    async fn schedules(
+        &self,
+        context: &Context,
+        readable: &[Interval],
+        queues: &[pb::QueueBacklog],
+    ) -> Result<Value, Error> {
+        let with_prefix = |prefix: Bytes| Interval::of(Span::new(&prefix, &txn::end_of(&prefix)));
+        let all = with_prefix(keys::schedules());
+        let own: Vec<_> = readable.iter().filter_map(|interval| interval.intersect(&all)).collect();
+        let mut of_queues: Vec<_> =
+            queues.iter().map(|queue| with_prefix(keys::schedules_of(&queue.queue))).collect();
+        of_queues.retain(|wanted| !own.iter().any(|interval| interval.intersect(wanted).as_ref() == Some(wanted)));
+        let member = Context::MEMBER;
+        let mut reads: Vec<_> = own.iter().map(|interval| (context, interval)).collect();
+        reads.extend(of_queues.iter().map(|interval| (&member, interval)));
         let mut pairs = Vec::new();
         let mut has_more = false;
-        for interval in readable.iter().filter_map(|interval| interval.intersect(&all)) {
+        for (context, interval) in reads {
             let request = RangeRequest { limit: SCHEDULE_KEYS_MAX as i64, ..interval.range() };
             let found = self.reader.range(context, request).await?.response.result;
             pairs.extend(found.kvs);
@@ -60,6 +74,8 @@ impl JobList {
                 break;
             }
         }
+        pairs.sort_by(|one, other| one.key.cmp(&other.key));
+        pairs.dedup_by(|one, other| one.key == other.key);
         let (planned, damaged) = schedule::read(&pairs);
         Ok(json!({
             "listed": planned.iter().take(SCHEDULES_MAX).map(describe).collect::<Value>(),
@@ -103,6 +119,7 @@ fn describe(Planned { name, schedule, last, running, .. }: &Planned) -> Value {
         "name": name,
         "cron": schedule.cron,
         "zone": schedule.zone,
+        "every_ms": schedule.every_ms,
         "next_unix_ms": schedule.times().ok().and_then(|times| times.next(clock::unix_ms())),
         "skipped": last.skipped,
         "running": running,

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Invariant: the console decides no permission. Each request passes the rule of the gRPC method that reveals the same
-//! data, and keys are read by the request path on behalf of the caller. Only `lease_scan` reads as the member, and
-//! returns what the caller may read. No request writes, and none counts towards the hot prefixes.
+//! data, and keys are read by the request path on behalf of the caller. Leases, and the definitions and
+//! schedules of queues, are read as the member, and then filtered. No request writes or makes a prefix hot.
 
 mod activity;
 mod assets;
