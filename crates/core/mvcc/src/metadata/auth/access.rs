@@ -3,42 +3,20 @@
 //! Invariant: a span is permitted only if the user's permissions together cover every key in it. `model::auth::needs`
 //! determines what a request needs.
 
+use std::cell::LazyCell;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::coverage::Coverage;
 use super::{Auth, ROOT, User};
-use crate::model::auth::{Identity, Need, Permission, Right};
+use crate::model::auth::{Identity, Need, Right};
 use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
 use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::state::state;
-
-/// The end of the key range that a permission covers.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
-    /// Up to this key, exclusive.
-    To(Bytes),
-    Everything,
-}
-
-impl Permission {
-    fn allows(&self, right: Right) -> bool {
-        match right {
-            Right::Read => self.read,
-            Right::Write => self.write,
-        }
-    }
-
-    fn reach(&self) -> Reach {
-        match self.span() {
-            Span::Key(key) => Reach::To([&key[..], &[0]].concat().into()),
-            Span::Range(_, end) => Reach::To(end),
-            Span::From(_) => Reach::Everything,
-        }
-    }
-}
 
 impl Auth {
     /// Whether the user may do everything.
@@ -50,30 +28,7 @@ impl Auth {
     /// Whether the user's roles together allow this for every key of the span.
     #[must_use]
     pub fn may(&self, user: &User, right: Right, wanted: &Span) -> bool {
-        if Self::is_root(user) {
-            return true;
-        }
-        let held = || {
-            let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-            roles.flatten().filter(|permission| permission.allows(right))
-        };
-        let mut at = wanted.start().clone();
-        loop {
-            let is_covered = match wanted {
-                Span::Key(only) => at > *only,
-                Span::Range(_, end) => at >= *end,
-                Span::From(_) => false,
-            };
-            if is_covered {
-                return true;
-            }
-            // Continue with the permission that extends farthest from here.
-            match held().filter(|permission| permission.span().contains(&at)).map(Permission::reach).max() {
-                None => return false,
-                Some(Reach::Everything) => return true,
-                Some(Reach::To(end)) => at = end,
-            }
-        }
+        Self::is_root(user) || self.coverage_of(user).allows(right, wanted)
     }
 
     /// Checks that the caller has all these permissions; `None` is an unauthenticated caller. `view` must contain the
@@ -90,6 +45,8 @@ impl Auth {
         if user.is_some_and(|user| user.since > who.revision) {
             return Err(Reject::OldAuthRevision.into());
         }
+        // It is looked up once for all keys of a request. `None` if the user is root.
+        let coverage = LazyCell::new(|| user.filter(|user| !Self::is_root(user)).map(|user| self.coverage_of(user)));
         for need in needs {
             match need {
                 Need::User => {}
@@ -100,8 +57,8 @@ impl Auth {
                     }
                 }
                 Need::Keys(right, span) => {
-                    let user = self.current(who, user)?;
-                    if !self.may(user, *right, span) {
+                    self.current(who, user)?;
+                    if coverage.as_ref().is_some_and(|coverage| !coverage.allows(*right, span)) {
                         return Err(Reject::PermissionDenied.into());
                     }
                 }
@@ -128,6 +85,11 @@ impl Auth {
         if is_unchanged { Identity { revision: self.revision, ..identity } } else { identity }
     }
 
+    fn coverage_of(&self, user: &User) -> Arc<Coverage> {
+        let permissions = user.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
+        self.coverage.get_or_insert_with(&user.roles, || Coverage::new(permissions))
+    }
+
     /// Returns the user, provided that the auth revision has not changed since authentication.
     fn current<'a>(&self, who: &Identity, user: Option<&'a User>) -> Result<&'a User, Reject> {
         if who.revision < self.revision {
@@ -147,8 +109,9 @@ impl Auth {
         if Self::is_root(user) || state(view)?.is_retired() {
             return Ok(());
         }
+        let coverage = self.coverage_of(user);
         for row in view.scan(from, to) {
-            if !self.may(user, right, &Span::Key(keys::attached_key(&row?.0))) {
+            if !coverage.allows(right, &Span::Key(keys::attached_key(&row?.0))) {
                 return Err(Reject::PermissionDenied.into());
             }
         }

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use super::coverage::CoverageCache;
 use super::{Auth, ROOT, User, rows};
 use crate::model::auth::{AuthChange, Permission, Secret};
 use crate::model::reject::Reject;
@@ -21,12 +22,14 @@ impl Auth {
             AuthChange::UserAdd(name, _) if self.users.contains_key(name) => return Err(Reject::UserExists),
             AuthChange::UserAdd(name, password) => {
                 let user = User { password: password.clone(), since: self.revision + 1, ..User::default() };
-                self.users.insert(name.clone(), user);
+                self.users.insert_mut(name.clone(), user);
                 return Ok(self.changed([name], []));
             }
             AuthChange::UserDelete(name) => {
                 self.refuse_for_root(name)?;
-                self.users.remove(name).ok_or(Reject::UserNotFound)?;
+                if !self.users.remove_mut(name) {
+                    return Err(Reject::UserNotFound);
+                }
                 return Ok(self.changed([name], []));
             }
             AuthChange::UserPassword(name, password) => {
@@ -68,14 +71,19 @@ impl Auth {
         match change {
             AuthChange::RoleAdd(name) if self.roles.contains_key(name) => Err(Reject::RoleExists),
             AuthChange::RoleAdd(name) => {
-                self.roles.insert(name.clone(), Vec::new());
+                self.roles.insert_mut(name.clone(), Vec::new());
                 Ok(self.changed([], [name]))
             }
             AuthChange::RoleDelete(name) => {
                 self.refuse_for_root(name)?;
-                self.roles.remove(name).ok_or(Reject::RoleNotFound)?;
-                let losers = self.users.iter_mut().filter_map(|(user, held)| held.roles.remove(name).then_some(user));
-                let losers: Vec<String> = losers.cloned().collect();
+                if !self.roles.remove_mut(name) {
+                    return Err(Reject::RoleNotFound);
+                }
+                let holders = self.users.iter().filter(|(_, user)| user.roles.contains(name));
+                let losers: Vec<String> = holders.map(|(loser, _)| loser.clone()).collect();
+                for loser in &losers {
+                    self.users.get_mut(loser).expect("it was just found").roles.remove(name);
+                }
                 Ok(self.changed(&losers, [name]))
             }
             AuthChange::RoleGrant(name, permission) => {
@@ -148,6 +156,7 @@ impl Auth {
         roles: impl IntoIterator<Item = &'a String>,
     ) -> Rows {
         self.revision += 1;
+        self.coverage = CoverageCache::default();
         let users = users.into_iter().map(|name| rows::user(name, self.users.get(name)));
         let roles = roles.into_iter().map(|name| rows::role(name, self.roles.get(name)));
         users.chain(roles).chain([rows::state(self)]).collect()

@@ -6,19 +6,22 @@
 //! client authenticates again. While authentication is disabled, no identity is required.
 //!
 //! Passwords arrive as hashes, computed by the member that receives the request. `change` applies changes, `replace`
-//! those of an import, `access` checks permissions, and `rows` has the encoding.
+//! those of an import, `access` checks permissions against their `coverage`, and `rows` has the encoding.
 
 mod access;
 mod change;
+mod coverage;
 mod replace;
 mod rows;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use base::Fault;
+use rpds::RedBlackTreeMapSync;
 
 use crate::model::auth::{Permission, Secret};
 use crate::store::engine::View;
+use coverage::CoverageCache;
 
 /// The user that must exist, and the role that it must have, before authentication can be enabled. The role has all
 /// permissions.
@@ -38,6 +41,9 @@ pub struct User {
 /// Permissions, sorted by their first key.
 pub type Role = Vec<Permission>;
 
+/// A map whose clones share their entries, because each change of a user or role is made on a clone.
+type ByName<T> = RedBlackTreeMapSync<String, T>;
+
 /// All users and roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Auth {
@@ -45,14 +51,21 @@ pub struct Auth {
     revision: u64,
     /// Signs the tokens of users. Empty until it is first needed, and while authentication is disabled.
     secret: Secret,
-    users: BTreeMap<String, User>,
-    roles: BTreeMap<String, Role>,
+    users: ByName<User>,
+    roles: ByName<Role>,
+    coverage: CoverageCache,
 }
 
 impl Default for Auth {
     fn default() -> Self {
-        let (users, roles) = (BTreeMap::new(), BTreeMap::new());
-        Self { enabled: false, revision: 1, secret: Secret::default(), users, roles }
+        Self {
+            enabled: false,
+            revision: 1,
+            secret: Secret::default(),
+            users: ByName::new_sync(),
+            roles: ByName::new_sync(),
+            coverage: CoverageCache::default(),
+        }
     }
 }
 

@@ -2,10 +2,8 @@
 //!
 //! Invariant: a token stays valid exactly if its user keeps the same password hash and authentication stays enabled.
 
-use std::collections::BTreeMap;
-
 use super::change::Rows;
-use super::{Auth, ROOT, User, rows};
+use super::{Auth, ByName, ROOT, Role, User, rows};
 use crate::model::auth::Secret;
 use crate::model::import::{ImportUser, ImportUsers};
 use crate::model::reject::Reject;
@@ -21,11 +19,16 @@ impl Auth {
             let since = self.users.get(name).filter(|old| old.password == *password).map_or(revision, |old| old.since);
             (name.clone(), User { password: password.clone(), roles: roles.clone(), since })
         };
-        let mut roles = source.roles.clone();
-        roles.values_mut().for_each(|role| role.sort_by(|a, b| a.key.cmp(&b.key)));
+        let role = |(name, permissions): (&String, &Role)| {
+            let mut permissions = permissions.clone();
+            permissions.sort_by(|a, b| a.key.cmp(&b.key));
+            (name.clone(), permissions)
+        };
         let secret = if source.is_enabled { self.secret.clone() } else { Secret::default() };
         let users = source.users.iter().map(user).collect();
-        let mut next = Self { enabled: source.is_enabled, revision: self.revision, secret, users, roles };
+        let roles = source.roles.iter().map(role).collect();
+        let mut next =
+            Self { enabled: source.is_enabled, revision: self.revision, secret, users, roles, ..Self::default() };
         if next == *self {
             return Ok(None);
         }
@@ -37,10 +40,7 @@ impl Auth {
     }
 }
 
-fn differing<'a, T: PartialEq>(
-    old: &'a BTreeMap<String, T>,
-    new: &'a BTreeMap<String, T>,
-) -> impl Iterator<Item = &'a String> {
+fn differing<'a, T: PartialEq>(old: &'a ByName<T>, new: &'a ByName<T>) -> impl Iterator<Item = &'a String> {
     let removed = old.keys().filter(|name| !new.contains_key(*name));
     removed.chain(new.iter().filter(|(name, value)| old.get(*name) != Some(value)).map(|(name, _)| name))
 }

@@ -40,9 +40,9 @@ pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
             let name = String::from_utf8(row_key[1..].to_vec())
                 .map_err(|error| Fault::corrupt(format!("row {row_key:?}"), error.to_string()))?;
             if is_user {
-                auth.users.insert(name, decoded(&row_key, row)?);
+                auth.users.insert_mut(name, decoded(&row_key, row)?);
             } else {
-                auth.roles.insert(name, decoded(&row_key, row)?);
+                auth.roles.insert_mut(name, decoded(&row_key, row)?);
             }
         }
     }
