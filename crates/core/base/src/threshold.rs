@@ -44,10 +44,10 @@ thresholds! {
     /// Keys in a count bucket; a larger one is split. The production value is part of the data format.
     BucketKeys = 2048, 2..=5;
     /// Keys that a range counts one by one; the rest is counted by buckets.
-    CountedKeys = 2048, 0..=2;
+    CountedKeys = 128, 0..=2;
     /// Events that a count at a past revision may always read. With more events than this, and more than keys, it
     /// visits the keys.
-    CountEvents = 2048, 0..=8;
+    CountEvents = 256, 0..=8;
     /// Events that a range at a past revision reads to find deleted keys; with more, it finds them in history.
     PastEvents = 2048, 0..=8;
     /// History rows of one key that such a range steps over; with more, it seeks to the next key.

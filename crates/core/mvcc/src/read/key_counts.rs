@@ -3,7 +3,7 @@
 //! A response with a limit still reports how many keys match in total, and each page of a long list reports how many
 //! remain. The key space is therefore divided into buckets of a few thousand keys, each with a row that holds its
 //! count. A count sums the rows of the buckets that the range covers fully, and visits keys only in those that it
-//! covers partly.
+//! covers partly: the keys outside the range if they are few, and otherwise those inside.
 //!
 //! Invariant: a bucket extends from its first possible key to that of the next bucket. Its row holds the number of its
 //! keys in the latest state, never 0, and no key precedes the first bucket. Bucket boundaries depend only on the
@@ -295,12 +295,42 @@ fn count_latest(view: &dyn View, span: &Span) -> Result<u64, Fault> {
         whole += keys;
         (last, keys) = bucket?;
     }
-    let before = Span::Range(span.start().clone(), keys::bucket_start(&first.0));
-    let behind = match span.end() {
-        Bound::Unbounded => keys,
-        _ => visited(view, &span.starting_at(keys::bucket_start(&last)), None)?,
+    let head = Span::Range(span.start().clone(), keys::bucket_start(&first.0));
+    Ok(count_head(view, &head)? + whole + count_tail(view, &span.starting_at(keys::bucket_start(&last)), keys)?)
+}
+
+/// The number of keys in a span that ends with its bucket.
+fn count_head(view: &dyn View, head: &Span) -> Result<u64, Fault> {
+    let Some((row_key, keys)) = bucket_with(view, head.start())? else { return Ok(0) };
+    if head.end() == Bound::Excluded(head.start()) {
+        return Ok(0);
+    }
+    count_part(view, head, &Span::Range(keys::bucket_start(&row_key), head.start().clone()), keys)
+}
+
+/// The number of keys in a span that begins with its bucket, which has `keys` keys.
+fn count_tail(view: &dyn View, tail: &Span, keys: u64) -> Result<u64, Fault> {
+    let end = match tail {
+        Span::Key(_) => return visited(view, tail, None),
+        Span::Range(_, end) => end,
+        Span::From(_) => return Ok(keys),
     };
-    Ok(visited(view, &before, None)? + whole + behind)
+    let (from, to) = keys::bucket_bounds(&Span::From(end.clone()));
+    let rest = match view.scan(from, to).next().transpose()? {
+        Some((next, _)) => Span::Range(end.clone(), keys::bucket_start(&next)),
+        None => Span::From(end.clone()),
+    };
+    count_part(view, tail, &rest, keys)
+}
+
+/// The number of keys in `part`, which with `rest` makes up a bucket of `keys` keys. Visits `rest` if that is short.
+fn count_part(view: &dyn View, part: &Span, rest: &Span, keys: u64) -> Result<u64, Fault> {
+    /// A small share of a full bucket.
+    const SHORT_REST: ScanLimit = ScanLimit::Bytes(Threshold::BucketBytes.production() / 8);
+    match SHORT_REST.apply(|| visited(view, rest, None)) {
+        Some(others) => keys.checked_sub(others?).ok_or_else(|| not_counted(part.start())),
+        None => visited(view, part, None),
+    }
 }
 
 /// Visits every key.

@@ -164,7 +164,7 @@ pub(crate) struct Tally {
 impl Tally {
     /// A key of which nothing but its existence matters. Breaks when the others are better counted together.
     pub(crate) fn pass(&mut self, key: Bytes, row: &[u8]) -> ControlFlow<()> {
-        self.passed += 1 + row.len() / (Threshold::BucketBytes.production() / Threshold::CountedKeys.production());
+        self.passed += 1 + row.len() / (Threshold::BucketBytes.production() / Threshold::BucketKeys.production());
         if Threshold::CountedKeys.is_exceeded_by(self.passed) {
             self.rest = Some(key);
             return ControlFlow::Break(());

@@ -3,9 +3,10 @@
 //! Invariant: for every revision from the compaction floor on, the result is the same before, during and after a sweep.
 //!
 //! A range at a past revision walks the current rows, and seeks in history only for keys that have changed since. Keys
-//! that were deleted since are taken from the events after the revision, which the sweep never touches. If those are
-//! too many, they are taken from the history of the range, at a bounded cost for each key. A scan steps over
-//! swept rows until it finds a live one, so the history is scanned only as far as the current rows have been read.
+//! that were deleted since are taken from the events after the revision, which the sweep never touches, or from the
+//! history of the range if that is much shorter. If both are long, the history is read at a bounded cost for each key.
+//! A scan steps over swept rows until it finds a live one, so it then goes only as far as the current rows have been
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -19,11 +20,14 @@ use crate::read::multi_partition::{has_changed_since, may_have_rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys::{self, HistoryKey, Rank};
 use crate::store::rows;
+use crate::store::scan_limit::ScanLimit;
 
 /// The bounds of the current rows that are read ahead, and so of the keys that one scan of the history covers. The
 /// number doubles from one, so that a short page reads little that it does not return.
 const AHEAD_ROWS_MAX: usize = 256;
 const AHEAD_BYTES_MAX: usize = 256 << 10;
+/// How much of a range's history is read, including swept rows, to find out whether it is short.
+const SHORT_HISTORY: ScanLimit = ScanLimit::Bytes(64 << 10);
 
 /// The version row of `key` visible at revision `at`, or in the latest state.
 pub(crate) fn point(view: &dyn View, key: &[u8], at: Option<i64>) -> Result<Option<Bytes>, Fault> {
@@ -99,7 +103,7 @@ fn visit_past(
         let deleted = if view.stores().is_empty() || has_changed_since(store, at)? {
             Deleted::open(store, span, at, events_max)?
         } else if may_have_rows(store, &from, &to) {
-            Deleted::FromEvents(BTreeSet::new())
+            Deleted::Listed(BTreeSet::new())
         } else {
             continue;
         };
@@ -183,7 +187,7 @@ impl<'a> Past<'a> {
 
 /// Keys of a span in order, among them all that were deleted after a revision.
 enum Deleted<'a> {
-    FromEvents(BTreeSet<Bytes>),
+    Listed(BTreeSet<Bytes>),
     FromHistory(HistoryKeys<'a>),
 }
 
@@ -192,23 +196,29 @@ impl<'a> Deleted<'a> {
         let (from, to) = keys::event_bounds(at + 1, 0, i64::MAX);
         let mut events = store.scan(from, to);
         let mut deleted = BTreeSet::new();
-        for found in events.by_ref().take(events_max) {
+        let few = events_max.isqrt();
+        for (number, found) in events.by_ref().take(events_max).enumerate() {
+            if number == few
+                && let Some(listed) = SHORT_HISTORY.apply(|| HistoryKeys::new(store, span, at).list_deleted(few))
+                && let Some(deleted) = listed?
+            {
+                return Ok(Self::Listed(deleted));
+            }
             let event = rows::read_event(&found?.1)?;
             if event.kind == EventKind::Delete && span.contains(&event.key) {
                 deleted.insert(event.key);
             }
         }
         if !Threshold::PastEvents.record(events.next().transpose()?.is_some()) {
-            return Ok(Self::FromEvents(deleted));
+            return Ok(Self::Listed(deleted));
         }
-        let ((start, span_end), rows) = (keys::history_bounds(span), Box::new(std::iter::empty()));
-        Ok(Self::FromHistory(HistoryKeys { store, at, start, end: span_end.clone(), span_end, rows, next: None }))
+        Ok(Self::FromHistory(HistoryKeys::new(store, span, at)))
     }
 
     /// The next key, and whether it may have been deleted after the revision.
     fn next_key(&mut self) -> Result<Option<(Bytes, bool)>, Fault> {
         match self {
-            Self::FromEvents(keys) => Ok(keys.pop_first().map(|key| (key, true))),
+            Self::Listed(keys) => Ok(keys.pop_first().map(|key| (key, true))),
             Self::FromHistory(keys) => keys.next_key(),
         }
     }
@@ -227,7 +237,23 @@ struct HistoryKeys<'a> {
     next: Option<HistoryKey>,
 }
 
-impl HistoryKeys<'_> {
+impl<'a> HistoryKeys<'a> {
+    fn new(store: &'a dyn View, span: &Span, at: i64) -> Self {
+        let (start, span_end) = keys::history_bounds(span);
+        Self { store, at, start, end: span_end.clone(), span_end, rows: Box::new(std::iter::empty()), next: None }
+    }
+
+    /// The keys that may have been deleted after the revision; `None` if more than `keys_max` keys have history.
+    fn list_deleted(mut self, keys_max: usize) -> Result<Option<BTreeSet<Bytes>>, Fault> {
+        self.continue_through(None)?;
+        let mut deleted = BTreeSet::new();
+        for _ in 0..=keys_max {
+            let Some((key, may_be_deleted)) = self.next_key()? else { return Ok(Some(deleted)) };
+            deleted.extend(may_be_deleted.then_some(key));
+        }
+        Ok(None)
+    }
+
     /// Begins the next scan, which ends with the history of the key `last`, or else with the span.
     fn continue_through(&mut self, last: Option<&Bytes>) -> Result<(), Fault> {
         assert!(self.next.is_none(), "the previous scan of the history has not ended");

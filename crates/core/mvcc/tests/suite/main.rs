@@ -25,9 +25,9 @@ mod multi_partition_cost;
 #[cfg(test)]
 mod multi_partition_reads;
 #[cfg(test)]
-mod past_cost;
-#[cfg(test)]
 mod random;
+#[cfg(test)]
+mod range_cost;
 #[cfg(test)]
 mod rules;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The cost of a range at a past revision, in rows read, does not grow with the length of history.
+//! The cost of a range, in rows read, grows neither with the length of history nor with the keys that it counts.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -57,4 +57,31 @@ fn a_read_of_the_past_costs_the_same_after_four_times_as_many_writes() {
     assert_eq!(costs(400), [recent, page, old]);
     assert!(recent.max(page) < KEYS + 10, "{recent} and {page} rows for {KEYS} keys");
     assert!(old < Threshold::PastEvents.get() + 15 * KEYS, "{old} rows for {KEYS} keys");
+}
+
+#[test]
+fn a_short_range_does_not_read_the_later_changes_of_other_keys() {
+    for later_puts in [500, 5_000] {
+        let mut store = Store::new();
+        store.apply_all((0..11).map(|number| put(&format!("k{number:02}"), "v")));
+        let request = at(store.delete("k07") - 1, span("k", "l"));
+        store.apply_all((0..later_puts).map(|number| put(&format!("other{number}"), "v")));
+        store.delete("k08");
+        let view = Metered { view: store.engine.view(), cost: AtomicUsize::new(0) };
+        assert_eq!(mvcc::range(&view, &request).unwrap().result.kvs.len(), 11);
+        let cost = view.cost.into_inner();
+        assert!(cost < 80, "{cost} rows after {later_puts} puts");
+    }
+}
+
+#[test]
+fn a_count_of_most_keys_visits_few_of_them() {
+    let mut store = Store::new();
+    store.apply_all(["a", "z"].map(|key| put(key, "v")));
+    store.apply_all((0..2_500).map(|number| put(&format!("k{number:04}"), "v")));
+    let view = Metered { view: store.engine.view(), cost: AtomicUsize::new(0) };
+    let request = RangeRequest { count_only: true, ..span("k", "l") };
+    assert_eq!(mvcc::range(&view, &request).unwrap().result.count, 2_500);
+    let cost = view.cost.into_inner();
+    assert!(cost < 2 * Threshold::CountedKeys.get() + 20, "{cost} rows");
 }
