@@ -4,7 +4,6 @@
 //! more. At most one response, possibly in fragments, is built but not yet sent.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -36,6 +35,10 @@ use super::watch_fragments::fragments;
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
 
+/// The bounds of the requests that are read ahead, so that they share one query to the revision oracle.
+const AHEAD_REQUESTS_MAX: usize = 1024;
+const AHEAD_BYTES_MAX: usize = 256 << 10;
+
 /// The requests of a watch stream.
 pub type WatchRequests = Peekable<Streaming<pb::WatchRequest>>;
 
@@ -43,9 +46,14 @@ pub type WatchRequests = Peekable<Streaming<pb::WatchRequest>>;
 /// polled, and would keep its turn to read.
 type PendingPage = AbortOnDropHandle<(WatcherId, Result<(Page, Option<PagePermit>), Error>)>;
 
-/// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
-/// member refuses a watch, it catches up and checks the permission again.
-type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<Option<Revision>, Error>)> + Send>>;
+/// What the next requests wait for.
+enum Awaited {
+    /// The current revision.
+    Present(Result<Revision, Error>),
+    /// Whether a watch is permitted, with the revision that it starts after. Before this member refuses a watch, it
+    /// catches up and checks the permission again.
+    Verdict(pb::WatchCreateRequest, Result<Option<Revision>, Error>),
+}
 
 /// What the watch streams of one client thread share.
 pub(crate) struct WatchService {
@@ -96,7 +104,11 @@ pub(crate) struct WatchStream {
     read: Option<PendingPage>,
     /// The memory of the last page, until its response takes it.
     page_permit: Option<PagePermit>,
-    verdict: Option<PendingVerdict>,
+    /// Requests that have been read ahead.
+    ahead: VecDeque<pb::WatchRequest>,
+    /// The current revision, as fetched after all of them had arrived.
+    present: Option<Result<Revision, Error>>,
+    awaited: Option<BoxFuture<'static, Awaited>>,
     /// The generation of users and roles that the watches were last authorized against.
     authorized_at: u64,
     pieces: VecDeque<pb::WatchResponse>,
@@ -125,7 +137,9 @@ impl WatchStream {
             is_input_closed: false,
             read: None,
             page_permit: None,
-            verdict: None,
+            ahead: VecDeque::new(),
+            present: None,
+            awaited: None,
             authorized_at,
             pieces: VecDeque::new(),
             pause: None,
@@ -135,44 +149,77 @@ impl WatchStream {
 
     /// Handles one request, if one has arrived and the earlier ones have their responses. Returns whether it did.
     fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
-        if self.is_input_closed
-            || self.verdict.is_some()
-            || !self.input.may_have_input(task.waker())
-            || !self.hub.has_capacity(self.stream)
-        {
+        let may_have_input = !self.ahead.is_empty() || self.may_receive(task);
+        if self.awaited.is_some() || !may_have_input || !self.hub.has_capacity(self.stream) {
             return Ok(false);
         }
-        match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
-            Poll::Ready(Some(request)) => self.handle(request.map_err(Error::Foreign)?).map(|()| true),
-            Poll::Ready(None) => {
-                self.is_input_closed = true;
-                Ok(true)
+        let request = match self.ahead.pop_front() {
+            Some(request) => request,
+            None => {
+                self.present = None;
+                let Some(request) = self.receive()? else { return Ok(false) };
+                request
             }
-            Poll::Pending => {
-                self.input.drained();
-                Ok(false)
-            }
-        }
+        };
+        self.handle(request, task).map(|()| true)
     }
 
-    fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Error> {
+    fn may_receive(&mut self, task: &Context<'_>) -> bool {
+        !self.is_input_closed && self.input.may_have_input(task.waker())
+    }
+
+    /// Takes the next request from the connection, if it has arrived.
+    fn receive(&mut self) -> Result<Option<pb::WatchRequest>, Error> {
+        match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
+            Poll::Ready(Some(request)) => return request.map(Some).map_err(Error::Foreign),
+            Poll::Ready(None) => self.is_input_closed = true,
+            Poll::Pending => self.input.drained(),
+        }
+        Ok(None)
+    }
+
+    /// Fetches the current revision for a watch, and for all that have arrived behind it.
+    fn fetch_present(&mut self, create: pb::WatchCreateRequest, task: &Context<'_>) -> Result<(), Error> {
+        self.ahead.push_front(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        let mut bytes = 0;
+        while self.ahead.len() < AHEAD_REQUESTS_MAX
+            && bytes < AHEAD_BYTES_MAX
+            && self.may_receive(task)
+            && let Some(request) = self.receive()?
+        {
+            bytes += request.encoded_len();
+            self.ahead.push_back(request);
+        }
+        let hub = Arc::clone(&self.hub);
+        self.awaited = Some(Box::pin(async move { Awaited::Present(hub.present().await) }));
+        Ok(())
+    }
+
+    fn on_create_request(&mut self, create: pb::WatchCreateRequest, task: &Context<'_>) -> Result<(), Error> {
+        let wanted = convert::watch_create(&create);
+        let present = match (self.hub.needs_present(&wanted)?, &self.present) {
+            (false, _) => Ok(None),
+            (true, Some(present)) => self.hub.present_for(&wanted, present.clone()),
+            (true, None) => return self.fetch_present(create, task),
+        };
+        // Authorize last, since permissions may have changed during the wait.
+        if let Ok(present) = present
+            && self.service.authorizer.try_allow(&self.context, &needs_of(&create)).is_ok()
+        {
+            return self.create(&create, present);
+        }
+        let (service, context) = (Arc::clone(&self.service), self.context.clone());
+        self.awaited = Some(Box::pin(async move {
+            let verdict = service.authorizer.allow(&context, || needs_of(&create)).await;
+            Awaited::Verdict(create, verdict.and(present))
+        }));
+        Ok(())
+    }
+
+    fn handle(&mut self, request: pb::WatchRequest, task: &Context<'_>) -> Result<(), Error> {
         let state = || self.hub.state();
         let handled = match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                let wanted = convert::watch_create(&create);
-                let needs_present = self.hub.needs_present(&wanted)?;
-                if !needs_present && self.service.authorizer.try_allow(&self.context, &needs_of(&create)).is_ok() {
-                    return self.create(&create, None);
-                }
-                let (service, context) = (Arc::clone(&self.service), self.context.clone());
-                self.verdict = Some(Box::pin(async move {
-                    let present = if needs_present { service.hub.present(&wanted).await } else { Ok(None) };
-                    // Authorize last, since permissions may have changed during the wait.
-                    let verdict = service.authorizer.allow(&context, || needs_of(&create)).await;
-                    (create, verdict.and(present))
-                }));
-                return Ok(());
-            }
+            Some(RequestUnion::CreateRequest(create)) => return self.on_create_request(create, task),
             Some(RequestUnion::CancelRequest(cancel)) => {
                 state().map(|state| self.hub.cancel(self.stream, cancel.watch_id, &state))
             }
@@ -188,14 +235,15 @@ impl WatchStream {
         created.map_err(Error::from)
     }
 
-    /// Creates or refuses the pending watch, if its verdict has arrived. Returns whether it has.
-    fn poll_verdict(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
-        let Some(verdict) = &mut self.verdict else { return Ok(false) };
-        let Poll::Ready((create, verdict)) = verdict.as_mut().poll(task) else { return Ok(false) };
-        self.verdict = None;
-        match verdict {
-            Ok(present) => self.create(&create, present)?,
-            Err(refused) => {
+    /// Takes what the next requests wait for, if it has arrived. Returns whether it has.
+    fn poll_awaited(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
+        let Some(awaited) = &mut self.awaited else { return Ok(false) };
+        let Poll::Ready(awaited) = awaited.poll_unpin(task) else { return Ok(false) };
+        self.awaited = None;
+        match awaited {
+            Awaited::Present(present) => self.present = Some(present),
+            Awaited::Verdict(create, Ok(present)) => self.create(&create, present)?,
+            Awaited::Verdict(_, Err(refused)) => {
                 let header = self.service.state.header(self.state()?.revision);
                 self.pieces.push_back(convert::watch_refused(header, &refused));
             }
@@ -246,7 +294,7 @@ impl WatchStream {
             if let Some(piece) = self.pieces.pop_front() {
                 return Poll::Ready(Ok(piece));
             }
-            let handled = self.poll_request(task)? | self.poll_verdict(task)?;
+            let handled = self.poll_request(task)? | self.poll_awaited(task)?;
             let read = self.poll_read(task)?;
             // Checked after the page of history, which may contain changes that the client may not receive any more.
             self.check_access_again()?;

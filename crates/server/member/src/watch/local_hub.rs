@@ -188,7 +188,8 @@ impl LocalHub {
         });
     }
 
-    /// Whether creating this watch has to wait for [`LocalHub::present`].
+    /// Whether creating this watch has to wait for [`LocalHub::present`]. One result serves all
+    /// watches that were requested before the call.
     pub fn needs_present(&self, create: &Create) -> Result<bool, Fault> {
         if self.partitions.feed().is_some() {
             return Ok(true);
@@ -202,10 +203,14 @@ impl LocalHub {
         Ok(source.is_merged() || self.partitions.state(&source).map(is_idle)?)
     }
 
-    /// The current revision of the whole store, from the revision oracle. A watch can start without it if it names
-    /// its start revision, or if it follows one local replica.
-    pub async fn present(&self, create: &Create) -> Result<Option<Revision>, Error> {
-        let present = self.partitions.read_barrier(Vec::new()).await;
+    /// The current revision of the whole store, from the revision oracle.
+    pub async fn present(&self) -> Result<Revision, Error> {
+        self.partitions.read_barrier(Vec::new()).await
+    }
+
+    /// The argument of [`LocalHub::create`], given the result of [`LocalHub::present`]. A watch can start despite an
+    /// error if it names its start revision, or if it follows one local replica.
+    pub fn present_for(&self, create: &Create, present: Result<Revision, Error>) -> Result<Option<Revision>, Error> {
         let is_local = self.partitions.feed().is_none() && !self.source_of(create).is_merged();
         if is_local || create.start.0 != 0 { Ok(present.ok()) } else { present.map(Some) }
     }

@@ -138,7 +138,8 @@ impl Client {
     async fn watch(&self, key: &'static str, range_end: &'static str) {
         let create = Create { key: key.into(), range_end: range_end.into(), ..Create::default() };
         let needs_present = self.hub.needs_present(&create).unwrap();
-        let present = if needs_present { self.hub.present(&create).await.unwrap() } else { None };
+        let present =
+            if needs_present { self.hub.present_for(&create, self.hub.present().await).unwrap() } else { None };
         self.hub.create(self.stream, &create, present).unwrap();
         assert_matches!(self.next().await, (_, ResponseKind::Created));
     }
