@@ -209,27 +209,42 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
 
 /// The complete command definition.
 pub(crate) fn command() -> Command {
-    documented().mut_subcommand("serve", |serve| go_style(crate::serve::with_compatibility(serve)))
+    Cli::command().mut_subcommands(with_all_flags)
 }
 
 /// The command definition without the flags that exist only for compatibility with etcd.
 pub(crate) fn documented() -> Command {
-    let mut command = Cli::command();
-    for name in subcommands_with_globals() {
-        command = command.mut_subcommand(name, with_globals);
+    Cli::command().mut_subcommands(with_documented_flags)
+}
+
+fn with_all_flags(subcommand: Command) -> Command {
+    match subcommand.get_name() {
+        "serve" => go_style(crate::serve::with_compatibility(subcommand)),
+        _ => with_documented_flags(subcommand),
     }
-    command
-        .mut_subcommand("serve", go_style)
-        .mut_subcommand("edge", crate::serve::edge_command)
-        .mut_subcommand("bench", go_style)
+}
+
+fn with_documented_flags(subcommand: Command) -> Command {
+    match subcommand.get_name() {
+        "serve" | "bench" => go_style(subcommand),
+        "edge" => crate::serve::edge_command(subcommand),
+        name if takes_globals(name) => with_globals(subcommand),
+        _ => subcommand,
+    }
 }
 
 /// Reorders only arguments that are invalid as they stand, so that the meaning of valid ones cannot change.
 fn match_arguments(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    let attempt = |args: &[OsString]| groups::grouped(command()).try_get_matches_from(args);
-    match attempt(args) {
+    // Completing every subcommand would take longer than most requests.
+    let definition = || match args.get(1).and_then(|name| name.to_str()).filter(|name| Action::has_subcommand(name)) {
+        Some(chosen) => {
+            Cli::command().mut_subcommands(|it| if it.get_name() == chosen { with_all_flags(it) } else { it })
+        }
+        None => groups::grouped(command()),
+    };
+    match definition().try_get_matches_from(args) {
         Err(error) if error.kind() == ErrorKind::UnknownArgument => {
-            attempt(&flag_order::subcommands_first(command(), args).ok_or(error)?)
+            definition().try_get_matches_from(flag_order::subcommands_first(command(), args).ok_or(error)?)
         }
         outcome => outcome,
     }
@@ -243,14 +258,8 @@ fn with_globals(subcommand: Command) -> Command {
     go_style(Globals::augment_args(subcommand)).about(about).long_about(None).infer_subcommands(abbreviates)
 }
 
-fn subcommands_with_globals() -> Vec<String> {
-    let others = ["ctl", "check"].into_iter().chain(NON_ETCDCTL_SUBCOMMANDS);
-    client_subcommands().into_iter().chain(others.map(str::to_owned)).collect()
-}
-
-fn client_subcommands() -> Vec<String> {
-    let holder = ctl::Command::augment_subcommands(Command::new("subcommands"));
-    holder.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect()
+fn takes_globals(subcommand: &str) -> bool {
+    subcommand == "ctl" || CtlCommand::has_subcommand(subcommand) || NON_ETCDCTL_SUBCOMMANDS.contains(&subcommand)
 }
 
 /// Normalises the arguments, and adds the settings from environment variables and the configuration file.
@@ -296,7 +305,7 @@ pub(crate) fn expand(
         let (args, used) = with_environment(args, 2, &shared, &["SINEW_", "ETCDCTL_"], lookup);
         return Ok((args, Sources::from_variables(used)));
     }
-    if subcommands_with_globals().contains(&first) {
+    if takes_globals(&first) {
         let globals = Globals::augment_args(Command::new("globals"));
         // After a flag, `perf` would be parsed as a file name rather than as a subcommand of `check`.
         let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
@@ -340,6 +349,9 @@ fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
 
 /// The only subcommand that starts with `prefix`. etcdctl accepts `compact` for `compaction`, and scripts rely on it.
 fn complete_subcommand(prefix: &str) -> Option<String> {
+    if prefix.starts_with('-') || Action::has_subcommand(prefix) {
+        return None;
+    }
     let command = Cli::command();
     let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
     // A newer subcommand leaves an abbreviation to the one that had it: `ver` means `version`, as in etcdctl.
@@ -448,8 +460,8 @@ mod tests {
         let globals = Globals::augment_args(Command::new("globals"));
         let mut command = command();
         command.build();
-        for name in client_subcommands() {
-            check(command.find_subcommand(&name).expect("a subcommand"), &globals);
+        for subcommand in command.get_subcommands().filter(|it| ctl::Command::has_subcommand(it.get_name())) {
+            check(subcommand, &globals);
         }
     }
 

@@ -117,13 +117,13 @@ fn split_incomplete(bytes: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn push_text(out: &mut String, text: &str, needs_escape: fn(char) -> bool) {
-    for character in text.chars() {
-        if needs_escape(character) {
-            push_escaped(out, character);
-        } else {
-            out.push(character);
-        }
+    let mut plain_from = 0;
+    for (at, character) in text.char_indices().filter(|(_, character)| needs_escape(*character)) {
+        out.push_str(&text[plain_from..at]);
+        push_escaped(out, character);
+        plain_from = at + character.len_utf8();
     }
+    out.push_str(&text[plain_from..]);
 }
 
 fn push_escaped(out: &mut String, character: char) {

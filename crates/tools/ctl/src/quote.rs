@@ -20,7 +20,9 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
 /// Letters, marks, numbers, punctuation, symbols and the ASCII space, as in Go's `strconv.IsPrint`.
 fn is_printable(character: char) -> bool {
     use GeneralCategoryGroup::{Letter, Mark, Number, Punctuation, Symbol};
-    character == ' ' || matches!(character.general_category_group(), Letter | Mark | Number | Punctuation | Symbol)
+    // The lookup is a binary search.
+    matches!(character, ' '..='~')
+        || matches!(character.general_category_group(), Letter | Mark | Number | Punctuation | Symbol)
 }
 
 /// Reads a quoted text at the start of `input`: double quotes with escapes, or backquotes without. Returns the bytes
