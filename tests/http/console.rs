@@ -190,10 +190,10 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         let anonymous = Console::at(cluster.nodes[0].endpoint());
         let (app, root) = (anonymous.login("app").await, anonymous.login("root").await);
         let secret = json!({"key": base64("secret/c")});
-        let open = ["session", "overview", "charts", "events", "keys", "jobs", "leases"].map(|name| (name, json!({}), 200));
-        let closed =
-            ["top", "clients", "minutes", "prefixes", "slow", "limits", "transactions", "advice"]
-                .map(|name| (name, json!({}), 403));
+        let open =
+            ["session", "overview", "charts", "events", "keys", "jobs", "leases"].map(|name| (name, json!({}), 200));
+        let closed = ["top", "clients", "minutes", "prefixes", "slow", "limits", "transactions", "advice"]
+            .map(|name| (name, json!({}), 403));
         let keyed =
             [("value", secret.clone(), 403), ("history", secret.clone(), 403), ("leases", json!({"id": "c"}), 403)];
         for (name, body, restricted) in open.into_iter().chain(closed).chain(keyed) {
@@ -219,7 +219,10 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         assert_eq!(column(&own["locks"]["held"][0]["queue"], "/lease"), json!(["b", "a"]));
         assert_eq!(app.call("leases", json!({"lock": base64("secret")})).await.status, 403);
         assert_eq!(column(&root.call("leases", json!({"skip": 2})).await.ok()["leases"], "/id"), json!(["b", "c"]));
-        assert_eq!(column(&root.call("leases", json!({})).await.ok()["locks"]["held"], "/name"), json!(["app/lock", "secret"].map(base64)));
+        assert_eq!(
+            column(&root.call("leases", json!({})).await.ok()["locks"]["held"], "/name"),
+            json!(["app/lock", "secret"].map(base64))
+        );
         root.overview_when(|now| now["nodes"][0]["zone"] == "east").await;
         assert_eq!(app.call("overview", json!({})).await.ok()["nodes"][0]["zone"], "");
         root.overview_when(|now| now["findings"].to_string().contains("hidden")).await;
@@ -266,7 +269,8 @@ fn reads_of_the_console_and_of_the_member_make_no_prefix_hot() {
         console.call("tasks", json!({"name": "mail"})).await.ok();
         let top = console.call("top", json!({})).await.ok();
         let of_jobs = |prefix: &&Value| prefix["prefix"].as_str().expect("a key").starts_with(&base64("sinew-job"));
-        let reads = top["prefixes"].as_array().expect("a list").iter().filter(of_jobs).map(|it| &it["reads_per_second"]);
+        let reads =
+            top["prefixes"].as_array().expect("a list").iter().filter(of_jobs).map(|it| &it["reads_per_second"]);
         assert_eq!(reads.filter_map(Value::as_f64).reduce(f64::max), Some(0.0), "{top}");
     });
 }
@@ -342,7 +346,11 @@ mod slow {
             for name in ["charts", "minutes", "prefixes", "slow"] {
                 eventually("every member sends its records", || async {
                     let missing = console.call(name, json!({})).await.ok()["missing"].take();
-                    if missing.as_array().expect("a list").iter().all(|it| !it["until_unix_ms"].is_null()) { Ok(()) } else { Err(missing.to_string()) }
+                    if missing.as_array().expect("a list").iter().all(|it| !it["until_unix_ms"].is_null()) {
+                        Ok(())
+                    } else {
+                        Err(missing.to_string())
+                    }
                 })
                 .await;
             }

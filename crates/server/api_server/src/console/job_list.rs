@@ -57,8 +57,7 @@ impl JobList {
         let with_prefix = |prefix: Bytes| Interval::of(Span::new(&prefix, &txn::end_of(&prefix)));
         let all = with_prefix(keys::schedules());
         let own: Vec<_> = readable.iter().filter_map(|interval| interval.intersect(&all)).collect();
-        let mut of_queues: Vec<_> =
-            queues.iter().map(|queue| with_prefix(keys::schedules_of(&queue.queue))).collect();
+        let mut of_queues: Vec<_> = queues.iter().map(|queue| with_prefix(keys::schedules_of(&queue.queue))).collect();
         of_queues.retain(|wanted| !own.iter().any(|interval| interval.intersect(wanted).as_ref() == Some(wanted)));
         let member = Context::MEMBER;
         let mut reads: Vec<_> = own.iter().map(|interval| (context, interval)).collect();

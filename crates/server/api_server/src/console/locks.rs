@@ -80,7 +80,8 @@ impl Locks {
     /// `None` if nobody contends for the lock.
     async fn lock(&self, context: &Context, session: &Session, name: &Bytes) -> Result<Option<Value>, Error> {
         let found = self.reader.range(context, queue_of(name)).await?.response.result;
-        let contends = |pair: &KeyValue| split_contender(&pair.key) == Some((name.clone(), pair.lease.0.cast_unsigned()));
+        let contends =
+            |pair: &KeyValue| split_contender(&pair.key) == Some((name.clone(), pair.lease.0.cast_unsigned()));
         if !found.kvs.iter().any(contends) {
             return Ok(None);
         }

@@ -222,7 +222,14 @@ impl Console {
         // Other members trust this one, so it must know the current users before it requests their data.
         if matches!(
             kind,
-            Kind::Top | Kind::Clients | Kind::Minutes | Kind::Prefixes | Kind::Slow | Kind::Limits | Kind::Transactions | Kind::Advice
+            Kind::Top
+                | Kind::Clients
+                | Kind::Minutes
+                | Kind::Prefixes
+                | Kind::Slow
+                | Kind::Limits
+                | Kind::Transactions
+                | Kind::Advice
         ) {
             self.node.read_point(OnLearner::Serve).await?;
         }
