@@ -3,6 +3,7 @@
 import asyncio
 import os
 import pickle
+import signal
 import socket
 import subprocess
 import sys
@@ -85,7 +86,9 @@ def test_a_cancellation_commits_with_its_transaction_and_frees_the_id(db: Client
     queue.cancel(db, "missing")
     assert task.status().state == "cancelled"
     queue.add(db, "second", id="reminder", delay=600)
-    db.transact(postpone)
+    with pytest.raises(sinew.Error, match="only replace it"):
+        db.transact(postpone)
+    queue.add(db, "third", id="reminder", replace=True)
 
     def cancel_itself(run: Task) -> bytes:
         queue.cancel(run.tx, "reminder")
@@ -119,6 +122,56 @@ def test_a_task_that_is_replaced_while_it_runs_runs_again(db: Client, pool: Thre
         may_finish.set()
         assert task.result(TIMEOUT_SECONDS) == b"own"
     assert seen == [b"first", b"last", b"own"]
+
+
+@pytest.mark.parametrize("pause", [0, 600])
+def test_the_old_payload_of_a_replaced_task_neither_runs_again_nor_fails_it(db: Client, pause: int) -> None:
+    def postpone(task: Task) -> None:
+        seen.append(task.payload)
+        if task.payload == b"old":
+            queue.add(db, "new", id="vm", replace=True)
+            raise KeyError("a retry") if pause else sinew.Later(0)
+
+    seen: list[bytes] = []
+    queue = db.queue(f"outdated-{pause}", pause=600)
+    task = queue.add(db, "old", id="vm")
+    with queue.worker(postpone):
+        wait_until(lambda: queue.cancel_all("retrying") or task.status().state == "committed")
+    assert (seen, task.status().state) == ([b"old", b"new"], "committed")
+
+
+def test_a_failed_task_group_uses_up_an_attempt(db: Client) -> None:
+    async def fail() -> None:
+        raise KeyError("in a child")
+
+    async def fan_out(task: AsyncTask) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+    queue = db.queue("task-group", tries=1)
+    task = queue.add(db, "")
+    with queue.worker(fan_out):
+        wait_until(lambda: task.status().state == "failed")
+    assert "in a child" in task.status().traceback
+
+
+def test_ctrl_c_waits_for_an_async_handler(db: Client) -> None:
+    async def interrupted(task: AsyncTask) -> str:
+        signal.raise_signal(signal.SIGINT)
+        while not task.draining:
+            await asyncio.sleep(0.01)
+        return "finished"
+
+    queue = db.queue("ctrl-c")
+    task = queue.add(db, "")
+    # A shell starts background commands with the signal ignored.
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            queue.work(interrupted)
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert task.status().result == b"finished"
 
 
 def test_one_event_loop_serves_several_queues_and_cancels_stopped_runs(db: Client) -> None:

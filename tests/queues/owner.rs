@@ -106,3 +106,18 @@ fn commands_defer_replace_limit_and_schedule() {
         assert_eq!(list("--after z") + &list("--after a --order DESCEND"), "");
     });
 }
+
+#[test]
+fn a_schedule_adds_nothing_above_the_quota_of_its_queue() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        queue(&cluster, "create sweeps").succeeds();
+        sinew(&cluster, "limit set small --prefix=sinew-jobs/sweeps: --keys=1").succeeds();
+        queue(&cluster, "schedule sweeps sweep --every 1s").succeeds();
+        eventually("the finding", || async {
+            let report = sinew(&cluster, "status").succeeds();
+            if report.contains("sweep") && report.contains("small") { Ok(()) } else { Err(report) }
+        })
+        .await;
+    });
+}

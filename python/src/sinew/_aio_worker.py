@@ -6,6 +6,7 @@ Invariant: a run whose result can no longer count is cancelled, and keeps its sl
 import asyncio
 import threading
 from typing import Self
+from weakref import WeakSet
 
 from . import _core
 from ._aio_transaction import AsyncTransaction
@@ -37,6 +38,7 @@ class AsyncWorker:
         self._core: _core.Worker | None = None
         self._working: asyncio.Task[None] | None = None
         self._runs: dict[asyncio.Task[None], _core.Run] = {}
+        self._cancelled: WeakSet[asyncio.Task[None]] = WeakSet()
         # These serve `drain`, which ends after the first failure.
         self._errors: list[BaseException] | None = None
         self._count = 0
@@ -66,6 +68,17 @@ class AsyncWorker:
             log.error("the worker of the queue %s has failed", self._name, exc_info=error)
             raise
 
+    async def _work_in_foreground(self) -> None:
+        """The main task of `asyncio.run`, which the first Ctrl-C cancels."""
+        working = asyncio.create_task(self._work())
+        try:
+            await asyncio.shield(working)
+        except asyncio.CancelledError:
+            log.warning("waiting for %d running tasks; interrupt again to discard their results", len(self._runs))
+            self._begin_to_drain()
+            await working
+            raise
+
     async def _drain(self, emptied: _core.Call[object]) -> int:
         """Works until `emptied` completes or a run fails, and returns the number of runs."""
         self._errors = []
@@ -92,11 +105,13 @@ class AsyncWorker:
                 if self._stop.is_set():
                     core.drain()
                 for task, run in self._runs.items():
-                    if run.has_ended() and not task.cancelling():
+                    if run.has_ended() and task not in self._cancelled:
+                        self._cancelled.add(task)
                         task.cancel()
                 await asyncio.wait([working], timeout=STOP_POLL_INTERVAL_SECONDS)
             working.result()
         finally:
+            self._cancelled.update(self._runs)
             left = [working, taking, *self._runs]
             for other in left:
                 other.cancel()
@@ -124,11 +139,14 @@ class AsyncWorker:
         self._count += 1
         tx = AsyncTransaction(Transaction(run.tx), self._handle.options.timeout)
         task = AsyncTask(*run.fields, tx, Ended(run), self._stop.is_set)
-        report = await handle_async(task, self._handler, self._codec, self._errors)
+        report = await handle_async(task, self._handler, self._codec, self._errors, self._is_cancelled)
         # The report frees a slot, which a worker that is stopping must not fill.
         if self._stop.is_set():
             core.drain()
         send(run, report)
+
+    def _is_cancelled(self) -> bool:
+        return asyncio.current_task() in self._cancelled
 
     def _begin_to_drain(self) -> None:
         self._stop.set()

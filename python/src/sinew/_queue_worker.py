@@ -39,7 +39,7 @@ def prepare(
     if processes and parallel > 1:
         raise ValueError("pass either parallel for threads or processes: a process runs one task at a time")
     if is_async(handler) and not processes:
-        return lambda: asyncio.run(AsyncWorker(handle, name, codec, handler, parallel, stop)._work())
+        return lambda: asyncio.run(AsyncWorker(handle, name, codec, handler, parallel, stop)._work_in_foreground())
     kind = ProcessWorker if processes else Worker
     worker = kind(handle, handler, processes or parallel, stop, codec)
     return lambda: worker.work(name, follows=False)

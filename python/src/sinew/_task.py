@@ -132,31 +132,37 @@ def handle(task: Task, handler: QueueHandler, codec: Codec | None, errors: list[
         return failure(task, error, codec, errors)
 
 
-async def handle_async(task: AsyncTask, handler: AsyncHandler, codec: Codec, errors: list[BaseException] | None) -> Report:
-    """Like `handle`, but a cancellation and an exit of the program are raised."""
+async def handle_async(
+    task: AsyncTask,
+    handler: AsyncHandler,
+    codec: Codec,
+    errors: list[BaseException] | None,
+    is_cancelled: Callable[[], bool],
+) -> Report:
+    """Like `handle`, but raises an exit of the program, and whatever follows a cancellation."""
     try:
         result = handler(_decoded(task, codec))
         return Done(_encoded(await result if inspect.isawaitable(result) else result, codec))
     except BaseException as error:
         current = asyncio.current_task()
-        if isinstance(error, KeyboardInterrupt | SystemExit) or (current and current.cancelling()):
+        # Before Python 3.13, `cancelling` stays set after the failure of a TaskGroup.
+        is_loop_ending = isinstance(error, asyncio.CancelledError) and current and current.cancelling()
+        if isinstance(error, KeyboardInterrupt | SystemExit) or is_cancelled() or is_loop_ending:
             task.tx._core.abort()
             raise
-        return failure(task, error, codec, errors)
+        report = _report_of(task, error, codec, errors)
+        if _is_sigterm_of_subprocess(error):
+            await asyncio.sleep(SIGNAL_WAIT_SECONDS)
+        return report
 
 
 def failure(
-    task: Task | AsyncTask, error: BaseException, codec: Codec | None, errors: list[BaseException] | None = None
+    task: Task, error: BaseException, codec: Codec | None, errors: list[BaseException] | None = None
 ) -> Failed | Deferred:
-    task.tx._core.abort()
-    if isinstance(error, Later) and codec is not None:
-        return Deferred(error.delay)
-    log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=error)
-    if errors is not None:
-        errors.append(error)
-    if isinstance(error, CalledProcessError) and error.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM):
+    report = _report_of(task, error, codec, errors)
+    if _is_sigterm_of_subprocess(error):
         time.sleep(SIGNAL_WAIT_SECONDS)
-    return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
+    return report
 
 
 def send(run: _core.Run, report: Report | None) -> None:
@@ -170,6 +176,22 @@ def send(run: _core.Run, report: Report | None) -> None:
             run.defer(delay)
         case Unusable() | None:
             run.release()
+
+
+def _report_of(
+    task: Task | AsyncTask, error: BaseException, codec: Codec | None, errors: list[BaseException] | None
+) -> Failed | Deferred:
+    task.tx._core.abort()
+    if isinstance(error, Later) and codec is not None:
+        return Deferred(error.delay)
+    log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=error)
+    if errors is not None:
+        errors.append(error)
+    return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
+
+
+def _is_sigterm_of_subprocess(error: BaseException) -> bool:
+    return isinstance(error, CalledProcessError) and error.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 def _decoded(task: AnyTask, codec: Codec) -> AnyTask:

@@ -288,9 +288,10 @@ pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder, open_value
 pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
     let running = lane.state(&State::Running, idle.index);
     let mut compares = vec![idle.is_unchanged(lane)];
-    if idle.past.queued.is_some() {
+    if let Some(id) = idle.past.id() {
         // Another task may have the same number.
         compares.push(txn::is_absent(running.clone()));
+        compares.push(txn::is_absent(lane.replacement(id)));
     }
     let mut success = idle.leave(lane);
     success.push(txn::put(running, encode(holder)));

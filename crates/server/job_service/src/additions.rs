@@ -324,7 +324,8 @@ fn distinct<'a>(queue: &str, tasks: &'a [(usize, Addition)]) -> Result<BTreeMap<
             Entry::Occupied(first) if first.get().action != Action::Add || task.action != Action::Add => {
                 let id = &task.id;
                 return Err(Error::invalid(format!(
-                    "a request that replaces or cancels the task {id:?} may name it only once"
+                    "a request that replaces or cancels the task {id:?} may name it only once, and nothing was written: \
+                     to give a task a new payload or time, only replace it"
                 )));
             }
             Entry::Occupied(first) if first.get().payload == task.payload => {}

@@ -81,6 +81,11 @@ impl Client {
         self.backend.authorizer.allow(&self.context, || needs).await.map(drop)
     }
 
+    /// Checks that a client could add a key, which no quota would stop the member from writing.
+    pub(crate) fn check_quota(&self, key: &[u8]) -> Result<(), Error> {
+        self.backend.state.limits.check_quota(key)
+    }
+
     /// A client that needs no permission.
     pub(crate) fn privileged(&self) -> Self {
         Self::new(Arc::clone(&self.backend), Context::MEMBER)

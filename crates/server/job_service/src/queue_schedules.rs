@@ -23,6 +23,7 @@ pub(crate) async fn set(
     request: &pb::SetScheduleRequest,
     now_ms: u64,
 ) -> Result<Option<pb::QueueSchedule>, Error> {
+    client.authorize(fences.needs()).await?;
     let member = client.privileged();
     let schedule = periodic::define(&request.cron, &request.zone, request.every_ms).map_err(refused)?;
     let step = periodic::save(record, &request.name, &schedule, &request.payload, client.layout()).map_err(refused)?;
@@ -44,6 +45,7 @@ pub(crate) async fn set(
 /// Returns whether the schedule existed.
 pub(crate) async fn remove(client: &Client, fences: &Fences, record: &JobRecord, name: &str) -> Result<bool, Error> {
     let name = periodic::stored_name(&record.name, name).map_err(refused)?;
+    client.authorize(fences.needs()).await?;
     Ok(client.privileged().fenced_txn(schedule::remove(&name), fences).await?.1.succeeded)
 }
 

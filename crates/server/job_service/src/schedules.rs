@@ -112,6 +112,7 @@ impl Schedules {
         };
         let backlog = client.query(Count::new(&record, now_ms).without_runs()).await?;
         addition::check_capacity(&record, backlog.waiting()).map_err(refused)?;
+        record.lane_keys().iter().try_for_each(|lane| client.check_quota(&lane.compact("")))?;
         client.txn(step).await?;
         Ok(outlook.problem)
     }

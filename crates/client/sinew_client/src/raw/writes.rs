@@ -49,15 +49,13 @@ impl Writes {
         self.keys.insert(put.key.clone(), Some(put));
     }
 
-    /// Combines the operations for one ID as if they were in successive transactions. Only additions with different
-    /// payloads remain apart, which the server refuses.
-    pub(super) fn add_task(&mut self, mut task: TaskAddition) {
+    /// Combines the operations for one ID as if they were in successive transactions. Those that no single operation
+    /// can stand for remain apart, which the server refuses.
+    pub(super) fn add_task(&mut self, task: TaskAddition) {
         let earlier = self.additions.entry((task.queue.clone(), task.id.clone())).or_default();
         match (earlier.first().map(TaskAddition::action), task.action()) {
-            (Some(Action::Cancel), Action::Add) => {
-                task.set_action(Action::Replace);
-                earlier.clear();
-            }
+            // A replacement would neither stop a run nor spare a committed task.
+            (Some(Action::Cancel), Action::Add | Action::Replace) => {}
             (_, Action::Replace | Action::Cancel) => earlier.clear(),
             (_, Action::Add) if earlier.iter().any(|other| other.payload == task.payload) => return,
             (_, Action::Add) => {}

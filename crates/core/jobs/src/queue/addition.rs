@@ -198,7 +198,8 @@ impl<'a> Step<'a> {
             NewTask::stored_by(&self.lane, &self.id, &self.txn.success)
         };
         let NewTask { added_ms, due_ms, key, payload } = task.unwrap_or_default();
-        let addition = Addition { id: self.id, payload, delay_ms: due_ms - added_ms, key, action: self.action };
+        let delay_ms = due_ms.saturating_sub(added_ms);
+        let addition = Addition { id: self.id, payload, delay_ms, key, action: self.action };
         let corrected = addition.step_for(known, record, layout, added_ms)?;
         // A cancellation records the revision of its read, which always differs.
         let is_other = corrected.compares != self.txn.compares;

@@ -45,6 +45,7 @@ pub struct Page {
 pub struct Steps {
     lane: LaneKeys,
     change: Change,
+    selection: Selection,
     tasks: Vec<IdleTask>,
     read_at: Revision,
     /// The horizon and the next key, or empty after the last page.
@@ -124,7 +125,7 @@ impl Page {
         let mut tasks: Vec<_> =
             found.iter().take(PAGE_TASKS).filter_map(|kv| IdleTask::read_queued(&lane, kv)).collect();
         tasks.retain(|idle| idle.changed <= horizon && (selection != Selection::Retrying || idle.past.tries() > 0));
-        Steps { lane, change, tasks, read_at, next_token }
+        Steps { lane, change, selection, tasks, read_at, next_token }
     }
 }
 
@@ -132,8 +133,9 @@ impl Steps {
     /// One for each task.
     #[must_use]
     pub fn parts(&self, now_ms: u64) -> Vec<Txn> {
+        let cancels_ready = matches!(self.selection, Selection::All | Selection::Ready);
         let part = |idle| match self.change {
-            Change::Cancel => status::cancel(&self.lane, idle, self.read_at),
+            Change::Cancel => status::cancel(&self.lane, idle, self.read_at, cancels_ready),
             Change::Retry => status::retry(&self.lane, idle, now_ms),
         };
         self.tasks.iter().map(part).collect()

@@ -203,10 +203,16 @@ impl TaskStatus {
     }
 }
 
-/// Cancels a task that was read at the revision `read_at`, with its replacement.
-pub(super) fn cancel(lane: &LaneKeys, idle: &IdleTask, read_at: Revision) -> Txn {
+/// Cancels a task that was read at the revision `read_at`. One that has a replacement counts as ready, whatever its
+/// state is, so it is left alone unless `cancels_ready`.
+pub(super) fn cancel(lane: &LaneKeys, idle: &IdleTask, read_at: Revision, cancels_ready: bool) -> Txn {
     let mut step = task::shift(lane, idle, &State::Cancelled, &idle.past.at(read_at.0.unsigned_abs()));
-    step.success.extend(idle.past.id().map(|id| txn::delete(lane.replacement(id))));
+    let replacement = idle.past.id().map(|id| lane.replacement(id));
+    if cancels_ready {
+        step.success.extend(replacement.map(txn::delete));
+    } else {
+        step.compares.extend(replacement.map(txn::is_absent));
+    }
     step
 }
 

@@ -174,10 +174,14 @@ impl WorkerPool {
                     return Some(Step::Claim(idle, Holder { slots, past, ..holder }, self.record.job.open_value()));
                 }
                 Allocation::JobIsFull => {
-                    if self.is_turn_of_lowest() {
-                        self.lowest.push(idle.clone());
+                    if idle.is_suspect() {
+                        self.suspects.insert(idle);
+                    } else {
+                        if self.is_turn_of_lowest() {
+                            self.lowest.push(idle.clone());
+                        }
+                        self.queue.push_front(idle);
                     }
-                    self.queue.push_front(idle);
                     self.is_full = true;
                     // Most changes free no slot, and each would cause a scan.
                     self.scan_pause_ms = self.scan_pause_ms.max(*SCAN_PAUSE_MS.start());

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use mvcc::{AddressRange, Limit, LimitSet, LimitSubject, Span};
 use parking_lot::{Mutex, RwLock};
 
+use crate::errors::{self, Error};
 use crate::shared::accounts::Account;
 use crate::shared::requester::Requester;
 pub use enforced::Charges;
@@ -130,6 +131,14 @@ impl ClientLimits {
             .filter(|(it, fill)| *fill > Fill::Below && it.applies())
             .map(|(it, fill)| (Arc::clone(it), fill))
             .collect()
+    }
+
+    /// Refuses a new key, which the member writes for a client, if its quota is exceeded.
+    pub fn check_quota(&self, key: &[u8]) -> Result<(), Error> {
+        match self.exceeded_at(key).iter().find(|(enforced, _)| !enforced.limit.is_observed) {
+            Some((enforced, _)) => Err(errors::quota_exceeded(&enforced.limit.name)),
+            None => Ok(()),
+        }
     }
 
     /// The prefixes that have a quota, sorted.

@@ -13,7 +13,7 @@
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Compare, CompareResult, CompareTarget, Op, Txn};
+use mvcc::{Compare, CompareResult, CompareTarget, Need, Op, Right, Span, Txn};
 use tonic::metadata::MetadataMap;
 
 use crate::errors::{Denial, Error};
@@ -46,6 +46,11 @@ impl Fences {
     /// Whether the request has no fence.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The permissions that checking them takes.
+    pub fn needs(&self) -> Vec<Need> {
+        self.0.iter().map(|fence| Need::Keys(Right::Read, Span::Key(fence.key.clone()))).collect()
     }
 
     /// The transaction that executes `op` if all fences hold, and nothing otherwise.
