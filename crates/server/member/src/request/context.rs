@@ -38,7 +38,7 @@ pub struct Context {
     /// Lifts the default of `--max-txn-ops`.
     pub(super) is_large_txn: bool,
     /// Whether its reads only observe the store, as those of the console do.
-    is_observer: bool,
+    pub(super) is_observer: bool,
     /// Whether a put is exempt from the quotas of prefixes.
     pub(super) is_exempt_put: fn(&Put) -> bool,
     /// Receives the memory that a write reserves to read its response.
