@@ -77,7 +77,7 @@ fn a_short_range_does_not_read_the_later_changes_of_other_keys() {
 #[test]
 fn a_count_of_most_keys_visits_few_of_them() {
     let mut store = Store::new();
-    store.apply_all(["a", "z"].map(|key| put(key, "v")));
+    store.apply_all(["a", "z"].into_iter().map(|key| put(key, "v")));
     store.apply_all((0..2_500).map(|number| put(&format!("k{number:04}"), "v")));
     let view = Metered { view: store.engine.view(), cost: AtomicUsize::new(0) };
     let request = RangeRequest { count_only: true, ..span("k", "l") };
