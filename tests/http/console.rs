@@ -183,6 +183,7 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         }
         client.put_request(PutRequest { lease: 0xb, ..put_request("vault", "") }).await.expect("a put");
         cluster.succeeds(0, &["limit", "set", "hidden", "--prefix=secret/", "--keys=1"]).await;
+        cluster.succeeds(0, &["queue", "create", "foreign"]).await;
         let mut admin = Admin::new(client.channel());
         admin.add_user("app", Some((Type::Read, "app/", "app0"))).await;
         admin.add_user("writer", Some((Type::Write, "app/", "app0"))).await;
@@ -229,13 +230,13 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         assert!(!app.call("overview", json!({})).await.body.contains("hidden"));
 
         let poller = anonymous.login("writer").await;
-        for name in ["overview", "overview", "top", "top"] {
+        for name in ["overview", "overview", "jobs", "jobs", "top", "top"] {
             poller.call(name, json!({})).await;
         }
         eventually("the audit log has the first poll and every refusal", || async {
             let log = std::fs::read_to_string(&audit).expect("the audit log");
             let count = |call: &str| log.lines().filter(|line| line.contains("writer") && line.contains(call)).count();
-            if [count("api/overview"), count("api/top")] == [1, 2] { Ok(()) } else { Err(log) }
+            if [count("api/overview"), count("api/jobs"), count("api/top")] == [1, 1, 2] { Ok(()) } else { Err(log) }
         })
         .await;
     });

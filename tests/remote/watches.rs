@@ -6,7 +6,7 @@ use api::etcdserverpb::TxnRequest;
 
 use crate::support::client::{Client, compact, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::metrics::metrics;
+use crate::support::metrics::{counter, metrics};
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions, shorts};
 
@@ -19,6 +19,31 @@ async fn write(client: &Client, keys: &[String]) -> i64 {
 
 async fn feed_calls(cluster: &Cluster, at: usize) -> u64 {
     metrics(cluster, at).await.values("sinew_remote_calls_total", "service=\"feed\"").iter().sum::<f64>() as u64
+}
+
+#[test]
+fn watches_that_arrive_together_share_their_messages() {
+    const WATCHES: u64 = 1000;
+    run(async {
+        let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+        cluster.set_drained(1, true).await;
+        let mut stream = Stream::open(&cluster.client(1)).await;
+        stream.created(key("first")).await;
+        let sent = || async { counter(&cluster, 1, "sinew_peer_sent_messages_total").await };
+        let before = sent().await;
+        (0..WATCHES).for_each(|number| stream.create(key(&format!("w{number}/k"))));
+        stream.cancel(0);
+        for id in 1..=WATCHES {
+            let created = stream.next().await;
+            assert!(created.created && !created.canceled && created.watch_id.cast_unsigned() == id, "{created:?}");
+        }
+        assert!(stream.next().await.canceled);
+        let messages = sent().await - before;
+        // On its own, each takes at least one. A busy machine makes the batches smaller.
+        assert!(messages < WATCHES / 2, "{messages} messages");
+        write(&cluster.client(0), &["w999/k".to_owned()]).await;
+        assert_eq!(stream.next().await.watch_id.cast_unsigned(), WATCHES);
+    });
 }
 
 mod slow {

@@ -29,6 +29,8 @@ impl ClusterVersion {
     /// Queues store small tasks in one key, and can change their lanes. Jobs with a used name name their tasks
     /// differently, and the history is compacted before they fill the quota.
     pub const COMPACT_TASKS: Self = Self(7);
+    /// Members fetch each other's busiest prefixes of the last hour.
+    pub const PREFIX_HISTORY: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

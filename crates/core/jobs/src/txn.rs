@@ -111,6 +111,12 @@ pub fn always(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
+/// All keys with a prefix.
+#[must_use]
+pub fn span_of(prefix: &Bytes) -> mvcc::Span {
+    mvcc::Span::new(prefix, &end_of(prefix))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

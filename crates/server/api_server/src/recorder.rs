@@ -25,7 +25,7 @@ pub(crate) const RESOURCES: &str = "/sinew.v1.Members/Resources";
 pub(crate) const SAMPLES: &str = "/sinew.v1.Members/Samples";
 pub(crate) const MINUTES: &str = "/sinew.v1.Members/Minutes";
 pub(crate) const SLOW_CALLS: &str = "/sinew.v1.Members/SlowCalls";
-/// It may be called from [`prefixes::SINCE`] on.
+/// It may be called from [`base::ClusterVersion::PREFIX_HISTORY`] on.
 pub(crate) const PREFIXES: &str = "/sinew.v1.Members/Prefixes";
 
 /// Samples are taken at multiples of this on the wall clock, so that those of different members can be added up. It

@@ -12,7 +12,8 @@ use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
 use member::store::StoreError;
 use mvcc::{
-    Auth, Command, LeaseGrant, LeaseRevoke, Need, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
+    Auth, Command, LeaseGrant, LeaseRevoke, Need, Op, RangeRequest, RangeResponse, ReadError, Reject, Right, Span, Txn,
+    TxnResult,
 };
 use node::LeaseTimes;
 
@@ -79,6 +80,12 @@ impl Client {
     /// Checks that the caller has these permissions.
     pub(crate) async fn authorize(&self, needs: Vec<Need>) -> Result<(), Error> {
         self.backend.authorizer.allow(&self.context, || needs).await.map(drop)
+    }
+
+    /// Whether the caller lacks a permission. It filters lists, so unlike a refusal it is not audited.
+    pub(crate) fn may_not_read(&self, span: Span) -> bool {
+        let checked = self.backend.authorizer.check(&self.context, &[Need::Keys(Right::Read, span)]);
+        matches!(checked, Err(Error::Rejected(Reject::PermissionDenied)))
     }
 
     /// Checks that a client could add a key, which no quota would stop the member from writing.

@@ -12,7 +12,7 @@ use jobs::job::{List, Loaded};
 use jobs::{Clock, JobRecord, JobState, Task, input, job, keys, schedule, txn};
 use member::clock;
 use member::errors::{Denial, Error};
-use mvcc::{KeyValue, RangeRequest, Reject, Right, Span, User};
+use mvcc::{KeyValue, RangeRequest, Reject, Right, User};
 use tracing::{info, warn};
 
 use crate::client::Client;
@@ -97,7 +97,7 @@ fn check_listing(client: &Client, prefix: &str) -> Result<(), String> {
     let auth = client.auth();
     let schedules = User { roles: [SCHEDULES_ROLE.to_owned()].into(), ..User::default() };
     let first = Bytes::from(prefix.to_owned());
-    match !auth.is_enabled() || auth.may(&schedules, Right::Read, &Span::new(&first, &txn::end_of(&first))) {
+    match !auth.is_enabled() || auth.may(&schedules, Right::Read, &txn::span_of(&first)) {
         true => Ok(()),
         false => Err(format!("the role {SCHEDULES_ROLE} may not read the keys with the prefix {prefix:?}")),
     }

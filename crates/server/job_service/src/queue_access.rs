@@ -11,7 +11,7 @@ use jobs::queue::definition::{self, Refusal};
 use jobs::{JobRecord, Layout, keys, txn};
 use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
-use mvcc::{Need, Reject, Right, Span};
+use mvcc::{Need, Reject, Right};
 use tokio::sync::OnceCell;
 
 use crate::client::{Backend, Client};
@@ -91,8 +91,7 @@ pub(crate) fn describe_backlog(record: &JobRecord, backlog: Backlog, layout: Lay
 /// Checks the name of a queue, and the caller's rights for its lanes.
 pub(crate) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Result<(), Error> {
     keys::check_name(name).map_err(Error::invalid)?;
-    let prefix = keys::queue_prefix(name);
-    let lanes = Span::new(&prefix, &txn::end_of(&prefix));
+    let lanes = txn::span_of(&keys::queue_prefix(name));
     let needs = rights.iter().map(|right| Need::Keys(*right, lanes.clone())).collect();
     client.authorize(needs).await
 }

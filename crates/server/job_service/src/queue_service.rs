@@ -9,7 +9,7 @@ use jobs::keys::Group;
 use jobs::queue::bulk::{self, Page};
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::listing::Selection;
-use jobs::{JobRecord, reaper};
+use jobs::{JobRecord, keys, reaper, txn};
 use member::errors::Error;
 use member::request::{Authorizer, Context, Fences, RequestPath};
 use mvcc::{Reject, Right};
@@ -45,13 +45,10 @@ impl QueuesService {
     /// The backlogs of the queues that the user of `context` may read.
     pub async fn visible_to(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
         let client = self.access().client(context);
-        let mut visible = Vec::new();
-        for record in all_queues(&client.privileged()).await? {
-            match admit(&client, &record.name, READ).await {
-                Ok(()) => visible.push(record),
-                Err(Error::Rejected(Reject::PermissionDenied)) => {}
-                Err(error) => return Err(error),
-            }
+        let mut visible = all_queues(&client.privileged()).await?;
+        visible.retain(|record| !client.may_not_read(txn::span_of(&keys::queue_prefix(&record.name))));
+        for record in &visible {
+            admit(&client, &record.name, READ).await?;
         }
         self.backlogs(&client, &visible).await
     }

@@ -9,7 +9,7 @@ use jobs::record::{Committed, TaskHistory, decode, split_body};
 use jobs::{Counts, JobRecord, JobState, LaneKeys, Task, count, keys, reaper, txn};
 use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
-use mvcc::{KeyValue, OpResult, RangeRequest, Reject};
+use mvcc::{KeyValue, OpResult, RangeRequest, Reject, Span};
 use tokio::sync::mpsc;
 
 use crate::client::Client;
@@ -58,13 +58,16 @@ pub(crate) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error
 
 /// The progress of the jobs that the caller may read.
 pub(crate) async fn list_visible(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
-    match list(client).await {
-        Err(Error::Rejected(Reject::PermissionDenied)) => {}
-        all => return all,
+    if !client.may_not_read(txn::span_of(&keys::ROOT.into())) {
+        return list(client).await;
     }
     let mut names = Vec::new();
-    pages(&client.privileged(), RangeRequest { keys_only: true, ..reaper::list() }, &mut |_, kv| {
-        names.extend(keys::job_name(&kv.key));
+    pages(&client.privileged(), reaper::list(), &mut |_, kv| {
+        if !client.may_not_read(Span::Key(kv.key.clone())) {
+            let record = JobRecord::read(&kv).map_err(|damaged| data_loss(&damaged))?;
+            let is_hidden = record.lane_keys().iter().any(|lane| client.may_not_read(txn::span_of(&lane.all())));
+            names.extend((!is_hidden).then_some(record.name));
+        }
         Ok(())
     })
     .await?;

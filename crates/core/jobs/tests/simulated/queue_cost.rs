@@ -1,10 +1,11 @@
-//! The rows that a claim reads do not grow with the other tasks of its queue.
+//! The rows that a claim or a listing reads do not grow with the other tasks of its queue.
 //!
 //! The first claim of a pool is measured apart, because its scan begins at the start and passes all tombstones.
 
 use jobs::Layout;
 use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
+use jobs::queue::listing::{Listing, Selection};
 use jobs::queue::{backlog, expiry, status};
 use jobs::{Changes, Effect, End, JobRecord, LaneKeys, Query, Run, StoreResponse, WorkerPool, keys, txn};
 use mvcc::{Op, Txn};
@@ -47,13 +48,13 @@ struct Queue {
 
 impl Queue {
     fn new() -> Self {
+        Self::with(&Settings::default())
+    }
+
+    fn with(settings: &Settings) -> Self {
         let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         store.meter = Some(Meter::default());
-        store.apply(
-            definition::open(NAME, None, &Settings::default(), Layout::Version7, 0)
-                .expect("valid")
-                .expect("a new queue"),
-        );
+        store.apply(definition::open(NAME, None, settings, Layout::Version7, 0).expect("valid").expect("a new queue"));
         let record = JobRecord::read(&store.get(keys::job(NAME)).expect("a queue")).expect("readable");
         Self { store, record, now_ms: 1000, added: 0 }
     }
@@ -69,6 +70,10 @@ impl Queue {
     }
 
     fn add(&mut self, tasks: usize, delay_ms: u64) -> Vec<String> {
+        self.add_with_key(tasks, delay_ms, None)
+    }
+
+    fn add_with_key(&mut self, tasks: usize, delay_ms: u64, key: Option<&str>) -> Vec<String> {
         let mut ids = Vec::new();
         let mut steps = Vec::new();
         for _ in 0..tasks {
@@ -77,6 +82,7 @@ impl Queue {
                 id: format!("{:032x}", self.added),
                 payload: "payload".into(),
                 delay_ms,
+                key: key.map(str::to_owned),
                 ..Addition::default()
             };
             steps.push(Op::Txn(addition.step(&self.record, Layout::Version7, self.now_ms).expect("valid")));
@@ -98,18 +104,19 @@ impl Queue {
     /// Runs this many tasks at once, and returns the rows that were read until they had started.
     fn work(&mut self, pool: &mut WorkerPool, tasks: usize) -> usize {
         let before = self.rows();
+        let busy = pool.busy();
         pool.add_workers(tasks);
         let runs = self.run_until(pool, |pool| pool.idle_workers() == 0);
         let rows = self.rows() - before;
         for run in runs {
             pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
         }
-        self.run_until(pool, |pool| pool.busy() == 0);
+        self.run_until(pool, |pool| pool.busy() == busy);
         rows
     }
 
     /// Returns the runs that have started.
-    fn run_until(&mut self, pool: &mut WorkerPool, condition: fn(&WorkerPool) -> bool) -> Vec<Run> {
+    fn run_until(&mut self, pool: &mut WorkerPool, condition: impl Fn(&WorkerPool) -> bool) -> Vec<Run> {
         let mut runs = Vec::new();
         for _ in 0..1000 {
             self.now_ms += 1;
@@ -128,7 +135,7 @@ impl Queue {
                         pool.session_opened("1");
                     }
                     Effect::Start(run) => runs.push(*run),
-                    Effect::Reported(..) => {}
+                    Effect::Reported(..) | Effect::Counted(..) => {}
                     other => panic!("{other:?}"),
                 }
             }
@@ -233,6 +240,71 @@ fn an_idle_pool_starts_a_task_on_time_that_is_due_after_many_poll_intervals() {
         }
     }
     assert!((due_ms..=due_ms + 10).contains(&queue.now_ms), "due at {due_ms}, started at {}", queue.now_ms);
+}
+
+#[test]
+fn a_page_of_tasks_reads_no_more_rows_in_a_longer_queue() {
+    let rows = |tasks: usize| {
+        let mut queue = Queue::new();
+        for _ in 0..tasks / BATCH {
+            queue.add(BATCH, 0);
+            queue.add(BATCH, DAY_MS);
+        }
+        [Selection::All, Selection::Ready, Selection::Delayed, Selection::Retrying, Selection::Failed].map(|state| {
+            let before = queue.rows();
+            let listing = Listing::new(&queue.record, state, &[], false, queue.now_ms).expect("valid");
+            let (_, result) = queue.store.apply(listing.request());
+            (listing.read(result).tasks.len(), queue.rows() - before)
+        })
+    };
+    let short = rows(1000);
+    assert!(short[0].0 > 0, "{short:?}");
+    assert_eq!(rows(4000), short);
+}
+
+#[test]
+fn a_long_line_for_one_key_adds_no_rows_to_the_claims_of_other_tasks() {
+    let rows = |waiting: usize| {
+        let mut queue = Queue::new();
+        let mut pool = queue.pool();
+        for _ in 0..waiting / BATCH {
+            queue.add_with_key(BATCH, 0, Some("busy"));
+        }
+        pool.add_workers(1);
+        queue.run_until(&mut pool, |pool| pool.idle_workers() == 0 && pool.busy() == 1);
+        queue.add(BATCH, 0);
+        queue.add_with_key(1, 0, Some("other"));
+        queue.work(&mut pool, BATCH + 1)
+    };
+    let (short, long) = (rows(1000), rows(4000));
+    assert!(long <= short + short / 10, "{short} and {long} rows");
+}
+
+#[test]
+fn a_lost_task_gets_the_next_free_slot_of_a_limit() {
+    let mut queue = Queue::with(&Settings { limit: Some(1), pause_ms: 1, ..Settings::default() });
+    let mut pool = queue.pool();
+    let lost = queue.add(1, 0).remove(0);
+    pool.add_workers(1);
+    let run = queue.run_until(&mut pool, |pool| pool.idle_workers() == 0 && pool.busy() == 1).remove(0);
+    queue.add(BATCH, 0);
+    pool.finished(run.index, run.token, End::Lost);
+    pool.add_workers(2);
+    for _ in 0..5 {
+        let mut runs = Vec::new();
+        for _ in 0..20 {
+            queue.add(1, 0);
+            queue.now_ms += 50;
+            runs.extend(queue.run_until(&mut pool, |_| true));
+        }
+        let [run] = &runs[..] else { panic!("{runs:?}") };
+        if run.holder.past.id() == Some(&lost) {
+            return;
+        }
+        pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        pool.add_workers(1);
+    }
+    panic!("the lost task is passed over: {pool:?}");
 }
 
 mod soak {

@@ -10,7 +10,7 @@ use jobs::{keys, txn};
 use member::clock;
 use member::errors::Error;
 use member::request::{Context, Reader, RequestPath};
-use mvcc::{RangeRequest, Span};
+use mvcc::RangeRequest;
 use serde_json::{Value, json};
 
 use super::session::Interval;
@@ -54,7 +54,7 @@ impl JobList {
         readable: &[Interval],
         queues: &[pb::QueueBacklog],
     ) -> Result<Value, Error> {
-        let with_prefix = |prefix: Bytes| Interval::of(Span::new(&prefix, &txn::end_of(&prefix)));
+        let with_prefix = |prefix: Bytes| Interval::of(txn::span_of(&prefix));
         let all = with_prefix(keys::schedules());
         let own: Vec<_> = readable.iter().filter_map(|interval| interval.intersect(&all)).collect();
         let mut of_queues: Vec<_> = queues.iter().map(|queue| with_prefix(keys::schedules_of(&queue.queue))).collect();

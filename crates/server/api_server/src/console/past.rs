@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::sinew::v1::{ClientLoad, ClusterEvent, ListEventsRequest, Prefix};
-use base::NodeId;
+use base::{ClusterVersion, NodeId};
 use futures_util::future::join_all;
 use member::clock;
 use member::errors::Error;
@@ -94,7 +94,7 @@ impl Past {
     }
 
     pub(super) async fn prefixes(&self) -> Result<Value, Error> {
-        let is_local = self.state.member_list.cluster_version() < prefixes::SINCE;
+        let is_local = self.state.member_list.cluster_version() < ClusterVersion::PREFIX_HISTORY;
         let others = if is_local { BTreeSet::new() } else { self.others() };
         let gathering = self.gather::<PrefixMinutes>(recorder::PREFIXES, others, self.recorder.prefixes());
         let (responses, charts) = tokio::join!(gathering, self.recent_charts());

@@ -5,14 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api::sinew::v1::Prefix;
-use base::ClusterVersion;
 use bytes::Bytes;
 use member::shared::hot_prefixes::Heat;
 
 use super::{MINUTES_MAX, minute_of, push};
-
-/// The cluster version from which members fetch these records from each other.
-pub(crate) const SINCE: ClusterVersion = ClusterVersion(7);
 
 const PREFIXES_MAX: usize = 8;
 const MEASURES: [fn(&Prefix) -> f64; 3] =
