@@ -40,6 +40,7 @@ const READ: &[Variable] = &[
         "all",
         "Makes a debug build on Linux use [the fallbacks for other systems](../decisions/0067-platforms.md)",
     ],
+    ["SINEW_BINARY", "the libraries", "The program that [a test](../queues.md#test) starts, in place of `sinew`"],
 ];
 
 /// Libraries read these, so they do not occur in the source.
