@@ -6,7 +6,7 @@ use api::etcdserverpb::TxnRequest;
 
 use crate::support::client::{Client, compact, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::metrics::{counter, metrics};
+use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions, shorts};
 
@@ -29,7 +29,7 @@ fn watches_that_arrive_together_share_their_messages() {
         cluster.set_drained(1, true).await;
         let mut stream = Stream::open(&cluster.client(1)).await;
         stream.created(key("first")).await;
-        let sent = || async { counter(&cluster, 1, "sinew_peer_sent_messages_total").await };
+        let sent = || async { metrics(&cluster, 1).await.values("sinew_peer_sent_messages_total", "")[0] as u64 };
         let before = sent().await;
         (0..WATCHES).for_each(|number| stream.create(key(&format!("w{number}/k"))));
         stream.cancel(0);

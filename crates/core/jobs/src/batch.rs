@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mvcc::{Compare, Op, OpResult, Txn, TxnResult};
 
-use crate::queue::addition;
+use crate::action;
 use crate::txn;
 
 /// Maximum parts per request. Together with the operations of the largest part, they stay within `OPS_MAX`.
@@ -51,7 +51,7 @@ struct Footprint {
 
 impl Footprint {
     fn add(&mut self, txn: &Txn) {
-        self.is_unbounded |= addition::may_change_task(txn);
+        self.is_unbounded |= action::may_change_task(txn);
         for compare in &txn.compares {
             self.bytes += OP_BYTES + compare.key.len() + compare.range_end.len();
             self.is_unbounded |= !compare.range_end.is_empty();

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, Put};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{self, Group, LaneKeys};
-use crate::record::{Damaged, Queued, TaskHistory, damaged, is_usual, split_body, with_body};
+use crate::keys::{self, Group, LaneKeys, Queued};
+use crate::record::{Damaged, TaskHistory, damaged, is_usual, split_body, with_body};
 use crate::txn;
 
 /// The largest payload and the largest result in this form. A commit copies the payload, which for a larger one would

@@ -18,7 +18,7 @@
 //! | [`query`] | reads that take several requests |
 //! | [`candidates`] | which task of a job is claimed next |
 //! | [`queue`] | jobs that stay open, and whose tasks have IDs |
-//! | [`compact`] | the form of their small tasks |
+//! | [`compact`], `action` | the form of their small tasks; what a transaction does with an ID |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
 //! | [`roster`] | which worker gets a task, and how long one that has left keeps its runs |
@@ -32,6 +32,7 @@
 //! The crate is pure: it uses no clock, file, thread or OS randomness. Its hosts are the
 //! command line, the server and the simulator.
 
+mod action;
 pub mod agenda;
 pub mod attempts;
 pub mod batch;

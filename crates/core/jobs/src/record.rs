@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::count::Counts;
-use crate::keys::Group;
+use crate::keys::{Group, Queued};
 pub use crate::rules::Rules;
 
 /// The [`Job::tasks`] of a queue, whose lanes divide all numbers among them.
@@ -274,15 +274,6 @@ pub struct TaskHistory {
     /// Set for the tasks of queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queued: Option<Queued>,
-}
-
-/// What the key of a task in a queue consists of.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queued {
-    /// The task's ID.
-    pub id: String,
-    /// When it is due, in milliseconds since 1970; once it has finished, a revision before that.
-    pub position: u64,
 }
 
 /// Leads from the ID of a task in a queue to the key of its state. A claim does not change it.

@@ -6,12 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use base::Revision;
 use base::planted::{Defect, planted};
 
 use crate::attempts::End;
 use crate::pool_set::PoolSet;
-use crate::task::Run;
+use crate::task::{Run, RunId};
 
 /// A worker slows down after this many tasks have failed in a row.
 const FAILURES_MAX: usize = 8;
@@ -21,9 +20,6 @@ const PAUSE_MS: RangeInclusive<u64> = 50..=2000;
 const RECONNECT_TIMEOUT_MS: u64 = 30_000;
 /// The same if it was stopping, or if another worker could take over.
 pub const TAKEOVER_TIMEOUT_MS: u64 = 5_000;
-
-/// A run, by its task and its token.
-pub type RunId = (u32, Revision);
 
 /// The workers of a [`PoolSet`], by IDs that the host chooses.
 #[derive(Debug, Default)]

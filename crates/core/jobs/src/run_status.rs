@@ -9,10 +9,10 @@ use base::planted::{Defect, planted};
 use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
 use crate::batch;
-use crate::keys::{self, Group, LaneKeys, State};
+use crate::keys::{self, Group, LaneKeys, Queued, State};
 use crate::query::Query;
 use crate::queue::shared_claim;
-use crate::record::{Committed, Holder, JobRecord, Queued, TaskHistory, split_body};
+use crate::record::{Committed, Holder, JobRecord, TaskHistory, split_body};
 use crate::task::{self, Claim, Run};
 use crate::txn;
 

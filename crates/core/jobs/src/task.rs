@@ -11,13 +11,14 @@ use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
 use crate::changes::Changes;
 use crate::compact::{self, Compact};
-use crate::keys::{Entry, Group, LaneKeys, Repeated, State};
-use crate::queue::workers;
+use crate::keys::{Entry, Group, LaneKeys, Queued, Repeated, State};
 use crate::record::{
-    Committed, Damaged, Holder, JobRecord, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body,
-    with_body,
+    Committed, Damaged, Holder, JobRecord, Slots, Status, Task, TaskHistory, decode, encode, split_body, with_body,
 };
 use crate::txn;
+
+/// The longest name of a worker.
+pub(crate) const WORKER_NAME_BYTES_MAX: usize = 80;
 
 /// Maximum size of a result.
 pub const RESULT_BYTES_MAX: usize = 1_000_000;
@@ -154,7 +155,7 @@ fn queued_history(kv: &KeyValue) -> TaskHistory {
         .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
     // The error may quote the whole value, and a claim that is too large would stop every worker of the queue.
     past.bound_error();
-    past.worker.truncate(past.worker.floor_char_boundary(workers::NAME_BYTES_MAX));
+    past.worker.truncate(past.worker.floor_char_boundary(WORKER_NAME_BYTES_MAX));
     past
 }
 
@@ -172,6 +173,9 @@ pub enum Claim {
         added: Revision,
     },
 }
+
+/// A run, by its task and its token.
+pub type RunId = (u32, Revision);
 
 /// One run of a task: what its worker holds.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,6 +9,8 @@ use mvcc::{Compare, Op, Put, Txn};
 use super::definition::{self, DURATION_MS_MAX, Refusal, require_version_7};
 use super::new_task::NewTask;
 use super::status::TaskStatus;
+pub use crate::action::Action;
+use crate::action::request_of;
 use crate::keys::{self, ID_BYTES_MAX, LaneKeys};
 use crate::layout::Layout;
 use crate::record::JobRecord;
@@ -32,18 +34,6 @@ pub struct Addition {
     pub action: Action,
 }
 
-/// What happens to the task that has an ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Action {
-    /// It stays, and nothing is added.
-    #[default]
-    Add,
-    /// The new task takes its place, but not before a run has ended.
-    Replace,
-    /// It is cancelled unless it is committed, and nothing is added.
-    Cancel,
-}
-
 /// What a member knows about the task that has an ID.
 #[derive(Debug, Clone, Copy)]
 pub enum Known<'a> {
@@ -53,18 +43,6 @@ pub enum Known<'a> {
     Task(&'a TaskStatus),
     /// Other requests keep changing it, so a replacement is left to the reaper.
     Contended(&'a TaskStatus),
-}
-
-impl Action {
-    const ALL: [Self; 3] = [Self::Add, Self::Replace, Self::Cancel];
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Add => "add",
-            Self::Replace => "replace",
-            Self::Cancel => "cancel",
-        }
-    }
 }
 
 impl Addition {
@@ -215,17 +193,6 @@ pub(crate) fn spare_own_task(ops: &mut [Op], lane: &LaneKeys, id: &str) {
             *step.txn = txn::always(vec![txn::delete(lane.replacement(id))]);
         }
     }
-}
-
-/// Whether a step may change a task that exists. Which keys it writes then depends on the state of that task.
-pub(crate) fn may_change_task(step: &Txn) -> bool {
-    request_of(step).is_some_and(|(_, action, _)| action != Action::Add)
-}
-
-fn request_of(step: &Txn) -> Option<(LaneKeys, Action, String)> {
-    let [Op::Put(Put { key, ignore_value: true, .. })] = &step.failure[..] else { return None };
-    let (lane, name, id) = LaneKeys::read_absent(key)?;
-    Some((lane, Action::ALL.into_iter().find(|action| action.name() == name)?, id.to_owned()))
 }
 
 /// Whether a client's put stands for an addition. As a put, it would be invalid.

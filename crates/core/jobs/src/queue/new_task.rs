@@ -5,9 +5,9 @@ use mvcc::{KeyValue, Op};
 use serde::{Deserialize, Serialize};
 
 use crate::compact::{self, Compact};
-use crate::keys::{self, LaneKeys, State};
+use crate::keys::{self, LaneKeys, Queued, State};
 use crate::layout::Layout;
-use crate::record::{Damaged, Queued, Status, TaskHistory, split_body, with_body};
+use crate::record::{Damaged, Status, TaskHistory, split_body, with_body};
 use crate::{task, txn};
 
 /// A task without a run. The value of [`LaneKeys::replacement`] has its fields, followed by the payload.

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::changes::Changes;
 use crate::compact::{self, Compact};
-use crate::keys::{self, Group, LaneKeys};
-use crate::record::{Damaged, Holder, Queued, TaskHistory, damaged, decode, encode};
+use crate::keys::{self, Group, LaneKeys, Queued};
+use crate::record::{Damaged, Holder, TaskHistory, damaged, decode, encode};
 use crate::task::{self, Claim, IdleTask, Run};
 use crate::txn;
 

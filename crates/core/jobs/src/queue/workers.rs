@@ -12,11 +12,9 @@ use super::shared_claim;
 use super::status::TaskStatus;
 use crate::keys::{self, LaneKeys};
 use crate::record::{JobRecord, decode, encode};
-use crate::roster::RunId;
+use crate::task::{RunId, WORKER_NAME_BYTES_MAX};
 use crate::txn;
 
-/// The longest name of a worker.
-pub(crate) const NAME_BYTES_MAX: usize = 80;
 /// How often the runs of a host are listed.
 const INTERVAL_MS: u64 = 1000;
 
@@ -45,7 +43,7 @@ pub struct Presence {
 impl Presence {
     /// Adds a worker, under the name that it has sent.
     pub fn join(&mut self, id: u64, name: &str) {
-        let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "?");
+        let name = name[..name.floor_char_boundary(WORKER_NAME_BYTES_MAX)].replace(char::is_control, "?");
         self.names.insert(id, name);
         self.next_ms = 0;
     }

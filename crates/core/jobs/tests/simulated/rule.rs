@@ -12,8 +12,8 @@ use jobs::queue::addition::Addition;
 use jobs::queue::definition::{self, Settings};
 use jobs::queue::{backlog, expiry, status};
 use jobs::reaper::{self, Space};
-use jobs::roster::RunId;
 use jobs::run_status::{self, RunStatus};
+use jobs::task::RunId;
 use jobs::{Changes, Effect, End, JobRecord, LaneKeys, PoolSet, Query, Roster, Run, StoreResponse, txn};
 use mvcc::{Command, Txn};
 

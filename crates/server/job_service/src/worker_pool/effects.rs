@@ -6,7 +6,7 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
-use jobs::roster::RunId;
+use jobs::task::RunId;
 use jobs::{Effect, End, Outcome, Run, StopReason, StoreResponse};
 use member::errors::{Denial, Error};
 use member::request::Fences;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
-use jobs::roster::RunId;
 use jobs::run_status::RunStatus;
+use jobs::task::RunId;
 use jobs::{End, Run};
 use tonic::Status;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use connect::{Failure, terminal};
-use jobs::roster::RunId;
+use jobs::task::RunId;
 use jobs::{End, Task, txn};
 use parking_lot::Mutex;
 use rustix::io::{Errno, ioctl_fionread};
