@@ -25,7 +25,7 @@ async fn feed_calls(cluster: &Cluster, at: usize) -> u64 {
 fn watches_that_arrive_together_share_their_messages() {
     const WATCHES: u64 = 1000;
     run(async {
-        let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+        let cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
         cluster.set_drained(1, true).await;
         let mut stream = Stream::open(&cluster.client(1)).await;
         stream.created(key("first")).await;

@@ -378,7 +378,7 @@ fn one_worker_serves_all_lanes_in_due_order() {
                     started.push(run.holder.past.queued.as_ref().unwrap().position);
                     pool.finished(run.index, run.token, End::Done(Bytes::new(), Changes::default()));
                 }
-                Effect::Reported(..) => {}
+                Effect::Reported(..) | Effect::Counted(..) => {}
                 other => panic!("{other:?}"),
             }
         }

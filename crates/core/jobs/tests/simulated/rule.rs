@@ -213,7 +213,7 @@ impl Simulation {
                     send(txn::always(vec![txn::put(pool.lane().session(&id), "".into())]));
                     pool.session_opened(&id);
                 }
-                Effect::CloseSession(_) => {}
+                Effect::CloseSession(_) | Effect::Counted(..) => {}
                 Effect::Stalled(index, token, _) => drop(self.roster.on_stalled((index, token))),
                 Effect::Start(run) => self.start(&run),
                 Effect::Stop(index, token, reason) => {

@@ -56,7 +56,9 @@ fn a_read_of_the_past_costs_the_same_after_four_times_as_many_writes() {
     let [recent, page, old] = costs(100);
     assert_eq!(costs(400), [recent, page, old]);
     assert!(recent.max(page) < KEYS + 10, "{recent} and {page} rows for {KEYS} keys");
-    assert!(old < Threshold::PastEvents.get() + 15 * KEYS, "{old} rows for {KEYS} keys");
+    // It first reads the history of some keys, to find out whether the whole is short.
+    let probe = 10 * Threshold::PastEvents.get().isqrt();
+    assert!(old < probe + Threshold::PastEvents.get() + 15 * KEYS, "{old} rows for {KEYS} keys");
 }
 
 #[test]

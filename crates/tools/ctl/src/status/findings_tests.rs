@@ -15,7 +15,7 @@ use super::tests::{member, report};
 use crate::nodes::Listing;
 
 const RULES: &str = include_str!("../../../../../deploy/prometheus/sinew.rules.yaml");
-const VARIANTS: usize = 29;
+const VARIANTS: usize = 31;
 
 /// A change that causes one finding, a part of its text for people, and its whole line in the full report.
 type Case = (fn(&mut Report), &'static str, &'static str);

@@ -98,9 +98,9 @@ impl View for Metered {
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
-        Box::new(
-            self.0.scan(from, to).inspect(|row| _ = self.1.fetch_add(row.as_ref().unwrap().1.len(), Ordering::Relaxed)),
-        )
+        // A scan that a limit interrupts has read one more value.
+        let bytes = |row: &Result<(Bytes, Bytes), Fault>| row.as_ref().map_or(100_000, |(_, value)| value.len());
+        Box::new(self.0.scan(from, to).inspect(move |row| _ = self.1.fetch_add(bytes(row), Ordering::Relaxed)))
     }
 }
 
