@@ -233,10 +233,11 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         for name in ["overview", "overview", "jobs", "jobs", "top", "top"] {
             poller.call(name, json!({})).await;
         }
+        // Omitting a foreign queue is no refusal.
         eventually("the audit log has the first poll and every refusal", || async {
             let log = std::fs::read_to_string(&audit).expect("the audit log");
             let count = |call: &str| log.lines().filter(|line| line.contains("writer") && line.contains(call)).count();
-            if [count("api/overview"), count("api/jobs"), count("api/top")] == [1, 1, 2] { Ok(()) } else { Err(log) }
+            if [count("api/overview"), count("api/jobs"), count("api/top")] == [1, 0, 2] { Ok(()) } else { Err(log) }
         })
         .await;
     });

@@ -68,9 +68,9 @@ fn read_by_ours() -> Vec<&'static str> {
     let words = OURS.iter().flat_map(|text| text.split(move |character| !is_of_a_name(character)));
     let of_members = ["etcd_", "sinew_", "grpc_server_", "process_"];
     let mut names: Vec<_> = words.filter(|word| of_members.iter().any(|prefix| word.starts_with(prefix))).collect();
-    // Only a standby, or a member with TLS, has these. The tests of those features read them.
+    // Only a standby, or a member with TLS or with queues, has these. The tests of those features read them.
     let special = ["sinew_standby_lag_seconds", "sinew_standby_failing", "sinew_certificate_expiry_timestamp_seconds"];
-    names.retain(|name| !special.contains(name));
+    names.retain(|name| !special.contains(name) && !name.starts_with("sinew_queue_"));
     names.sort_unstable();
     names.dedup();
     names

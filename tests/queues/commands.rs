@@ -138,12 +138,12 @@ async fn failures_are_shown_and_retried(cluster: &Cluster) {
     queue(cluster, "create flaky --lanes 2").succeeds();
     let script = "test -e fixed && exec cat; seq 5000 >&2; echo broken >&2; exit 65";
     let worker = start(queue(cluster, "work flaky -- sh -c").arg(script).current_dir(&directory));
-    // These IDs are in different lanes, and thus on different pages.
+    // These IDs are in different lanes, and are listed in the order of their failures.
     for id in ["a", "c"] {
         queue(cluster, "add flaky text --id").arg(id).succeeds();
         queue(cluster, "result flaky").arg(id).fails(1, "\n  5000\n  broken");
     }
-    assert_eq!(queue(cluster, "failed flaky").succeeds(), "c\texit code 65: broken\na\texit code 65: broken\n");
+    assert_eq!(queue(cluster, "failed flaky").succeeds(), "a\texit code 65: broken\nc\texit code 65: broken\n");
 
     std::fs::write(directory.path().join("fixed"), "").expect("a file");
     queue(cluster, "retry flaky --failed").succeeds();

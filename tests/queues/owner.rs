@@ -43,9 +43,12 @@ fn a_failing_queue_does_not_look_healthy() {
             status.lines().count() == 4 && status.lines().zip(expected).all(|(it, start)| it.starts_with(start)),
             "{status}"
         );
-        let listed = queue(&cluster, "tasks mail --state retrying").succeeds();
+        let printed = queue(&cluster, "tasks mail --state retrying").succeeds();
+        let listed =
+            printed.strip_prefix("ID\tSTATE\tFAILURES\tADDED\tDUE\tSTARTED\tWORKER\tERROR\n").expect("a header");
         assert!(
-            listed.lines().all(|line| line.contains("\tretrying\t1\t") && line.ends_with("\texit code 1: refused"))
+            listed.lines().all(|line| line.contains("\tretrying\t1\t") && line.ends_with("\texit code 1: refused")),
+            "{listed}"
         );
         assert_eq!((listed.lines().count(), tasks(&cluster, "mail").len()), (2, 4));
 
@@ -59,6 +62,7 @@ fn a_failing_queue_does_not_look_healthy() {
         assert_eq!(scraped.values("sinew_queue_runs_total", r#"queue="mail",outcome="failed""#), [3.0]);
         assert_eq!(scraped.values("sinew_queue_run_duration_seconds_count", "mail"), [3.0]);
         assert_eq!(scraped.values("sinew_queue_retrying_tasks", "mail"), [2.0]);
+        assert_eq!(scraped.values("sinew_queue_workers", "mail").len(), 1);
 
         assert_eq!(queue(&cluster, "cancel mail --all").succeeds(), "mail: 4 now cancelled\n");
         eventually("no finding", || async {
@@ -74,7 +78,7 @@ fn commands_defer_replace_limit_and_schedule() {
     run(async {
         let cluster = Cluster::start(1).await;
         assert!(queue(&cluster, "create sync --tries 1 --limit 2").succeeds().ends_with("lanes 1, limit 2\n"));
-        queue(&cluster, "add sync old --id vm --key tenant").succeeds();
+        queue(&cluster, "add sync old --id vm --task-key tenant").succeeds();
         drain(&cluster, "sync", "echo 1h; exit 75");
         let [deferred] = &tasks(&cluster, "sync --state delayed")[..] else { panic!("not one task") };
         assert_eq!((&deferred["failures"], &deferred["key"]), (&0.into(), &"tenant".into()));
@@ -94,7 +98,7 @@ fn commands_defer_replace_limit_and_schedule() {
         })
         .await;
         assert!(task["id"].as_str().is_some_and(|id| id.starts_with("sweep-20")) && task["payload"] == "all", "{task}");
-        assert_eq!(sinew(&cluster, "job schedule").succeeds(), "");
+        assert_eq!(sinew(&cluster, "job schedule").succeeds(), "there are no schedules\n");
         assert_eq!(queue(&cluster, "schedule sync sweep --remove").succeeds(), "sweep: removed\n");
 
         for key in ["k/a", "k/b", "k/c"] {

@@ -211,7 +211,7 @@ async fn failed_tasks_are_listed_in_bounded_pages(client: &Client) {
 async fn the_gateway_and_the_metrics_have_the_backlog(cluster: &Cluster) {
     let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
     let all = http.post("/v3/sinew/queues/backlog", json!({})).await.ok();
-    assert_eq!(all["queues"][0], json!({"queue": "broken", "state": "open", "failed": "9"}), "{all}");
+    assert_eq!(all["queues"][0], json!({"queue": "broken", "state": "open", "failed": "9", "workers": "0"}), "{all}");
     eventually("the metrics have the queue", || async {
         let found = metrics(cluster, 0).await;
         let tasks = found.values("sinew_queue_tasks", "queue=\"mail\"");

@@ -450,7 +450,8 @@ mod tests {
         fn check(subcommand: &Command, globals: &Command) {
             for flag in globals.get_arguments() {
                 let own = subcommand.get_arguments().find(|argument| argument.get_id() == flag.get_id());
-                assert!(own.is_some_and(|own| own.get_long() == flag.get_long()), "{}: {flag}", subcommand.get_name());
+                let is_same = |own: &Arg| own.get_long() == flag.get_long() && own.get_help() == flag.get_help();
+                assert!(own.is_some_and(is_same), "{}: {flag}", subcommand.get_name());
             }
             subcommand
                 .get_subcommands()

@@ -158,10 +158,12 @@ impl TaskHistory {
         self.error = shortened(&self.error, ERROR_BYTES_MAX);
     }
 
-    /// Truncates the error and omits the worker, so that a full store accepts a step with this history.
-    pub(crate) fn abridge_error(&mut self) {
+    /// Truncates the error, and omits the worker and the start, so that a full store accepts a step with this history.
+    /// Without a start, a retry also gets no mark.
+    pub(crate) fn abridge(&mut self) {
         self.error = shortened(&self.error, BRIEF_ERROR_BYTES_MAX);
         self.worker.clear();
+        self.started_ms = 0;
     }
 }
 

@@ -181,7 +181,7 @@ pub enum Space {
 impl LaneScan {
     fn fitted(&self, mut past: TaskHistory) -> TaskHistory {
         if self.space == Space::Short {
-            past.abridge_error();
+            past.abridge();
         }
         past
     }

@@ -115,7 +115,7 @@ impl QueuesService {
         for _ in 0..ATTEMPTS_MAX {
             let mut task = queue_tasks::read(client, &record, id).await?;
             if is_store_full {
-                task.abridge_error();
+                task.abridge();
             }
             let now_ms = self.access().now_ms().await;
             let (step, next) = match change {

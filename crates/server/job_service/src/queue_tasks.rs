@@ -150,7 +150,7 @@ pub(crate) async fn change_all(
     let mut changed = 0;
     let mut sent = send_all(client, fences, batch::requests(steps.parts(now_ms)), &mut changed).await;
     if matches!(sent, Err(Error::Rejected(Reject::NoSpace))) {
-        steps.abridge_errors();
+        steps.abridge();
         let alone = steps.parts(now_ms).into_iter().flat_map(|part| batch::requests(vec![part])).collect();
         sent = send_all(client, fences, alone, &mut changed).await;
     }

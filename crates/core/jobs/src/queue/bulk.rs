@@ -142,9 +142,9 @@ impl Steps {
     }
 
     /// Makes each part small enough for a full store.
-    pub fn abridge_errors(&mut self) {
+    pub fn abridge(&mut self) {
         for idle in &mut self.tasks {
-            idle.past.abridge_error();
+            idle.past.abridge();
         }
     }
 }

@@ -147,7 +147,9 @@ impl Listing {
         is_reverse: bool,
         now_ms: u64,
     ) -> Result<Self, Refusal> {
-        if cursor.len() > CURSOR_BYTES_MAX {
+        // Every position begins with at least this many digits.
+        let is_position = cursor.first_chunk::<8>().is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+        if cursor.len() > CURSOR_BYTES_MAX || !(cursor.is_empty() || is_position) {
             return Err(Refusal::Invalid("the page token is not from this queue: start without one".to_owned()));
         }
         let rest = |mut span: Span| {

@@ -113,10 +113,10 @@ impl TaskStatus {
     }
 
     /// Makes its steps small enough for a full store.
-    pub fn abridge_error(&mut self) {
-        self.past.abridge_error();
+    pub fn abridge(&mut self) {
+        self.past.abridge();
         if let Phase::Idle(idle) = &mut self.phase {
-            idle.past.abridge_error();
+            idle.past.abridge();
         }
     }
 

@@ -239,7 +239,7 @@ impl WorkerPool {
             Step::Claim(idle, holder, open_value) => {
                 holder.since_ms = unix_ms;
                 if is_brief {
-                    holder.past.abridge_error();
+                    holder.past.abridge();
                 }
                 Some(task::claim_again(&self.lane, idle, holder, open_value))
             }
@@ -250,7 +250,7 @@ impl WorkerPool {
             Step::Close(key) => Some(txn::always(vec![txn::delete(key.clone())])),
             Step::SetAside(idle) => {
                 if is_brief {
-                    idle.past.abridge_error();
+                    idle.past.abridge();
                 }
                 Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?))
             }
@@ -261,7 +261,7 @@ impl WorkerPool {
                     return None;
                 }
                 if is_brief {
-                    held.run.holder.past.abridge_error();
+                    held.run.holder.past.abridge();
                 }
                 has_session.then(|| task::adopt(&self.lane, &held.run, session))
             }
@@ -280,7 +280,7 @@ impl WorkerPool {
             *end = End::Interrupted;
         }
         if is_brief {
-            held.run.holder.past.abridge_error();
+            held.run.holder.past.abridge();
         }
         if let End::Done(result, changes) = end {
             return Some(task::commit(&self.lane, &held.run, result, changes));
@@ -288,7 +288,7 @@ impl WorkerPool {
         let (to, mut past) =
             attempts::after(&self.record.job, self.layout, &held.run.holder.past, end, unix_ms, self.prng.next_u64());
         if is_brief {
-            past.abridge_error();
+            past.abridge();
         }
         let mut report = task::abandon(&self.lane, &held.run, &to, &past);
         if held.refusal.is_some() {

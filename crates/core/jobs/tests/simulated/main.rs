@@ -102,7 +102,7 @@ fn keys_limits_replacements_and_cancellations_hold_under_faults() {
     }
     for (planted, expected) in [
         (Planted::SlotsUncompared, "above the limit"),
-        (Planted::SlotsUncompared, "two tasks with the key"),
+        (Planted::KeySlotUnwritten, "two tasks with the key"),
         (Planted::ReplacementDropped, "as its last request says"),
     ] {
         let is_found = |seed| World::run_steered_queue(seed, planted).is_err_and(|error| error.contains(expected));

@@ -28,6 +28,8 @@ pub(crate) enum Planted {
     SlotsStay,
     /// A queue's task is claimed without comparing its slots.
     SlotsUncompared,
+    /// A queue's task is claimed without taking the slot of its key.
+    KeySlotUnwritten,
     /// The replacement of a running task is not written.
     ReplacementDropped,
 }
@@ -156,6 +158,9 @@ impl Store {
                 let is_slot = compare.key.starts_with(&lane.job_slots()) || lane.read_key_slot(&compare.key).is_some();
                 !is_slot
             }),
+            Planted::KeySlotUnwritten => {
+                txn.success.retain(|op| !matches!(op, Op::Put(put) if lane.read_key_slot(&put.key).is_some()));
+            }
             Planted::ReplacementDropped => {
                 txn.success.retain(|op| !matches!(op, Op::Put(put) if put.key.starts_with(&lane.replacement(""))));
             }

@@ -80,31 +80,32 @@ impl Locks {
     /// `None` if nobody contends for the lock.
     async fn lock(&self, context: &Context, session: &Session, name: &Bytes) -> Result<Option<Value>, Error> {
         let found = self.reader.range(context, queue_of(name)).await?.response.result;
-        let contends =
-            |pair: &KeyValue| split_contender(&pair.key) == Some((name.clone(), pair.lease.0.cast_unsigned()));
-        if !found.kvs.iter().any(contends) {
-            return Ok(None);
-        }
+        let queue: Vec<_> =
+            found.kvs.iter().filter(|pair| split_contender(&pair.key).is_some_and(|(of, _)| of == name)).collect();
+        let Some(first) = queue.first() else { return Ok(None) };
+        // A range without values has no leases either.
+        let first = self.reader.range(context, recipe::get(&first.key)).await?.response.result.kvs.pop();
+        let is_contender = |pair: &KeyValue| lease_in(&pair.key) == Some(pair.lease.0.cast_unsigned());
+        let Some(first) = first.filter(is_contender) else { return Ok(None) };
         let contender = |pair: &KeyValue| {
             json!({
                 "key": preview(&pair.key, KEY_BYTES_MAX),
-                "lease": id(pair.lease.0.cast_unsigned()),
+                "lease": lease_in(&pair.key).and_then(id),
                 "create_revision": pair.create_revision.0.to_string(),
             })
         };
-        let holder = self.holder(context, session, &found.kvs[0]).await?;
+        let holder = self.holder(session, &first).await?;
         Ok(Some(json!({
             "name": preview(name, KEY_BYTES_MAX),
             "more": found.more,
-            "queue": found.kvs.iter().map(contender).collect::<Value>(),
+            "queue": queue.into_iter().map(contender).collect::<Value>(),
             "holder": holder,
         })))
     }
 
     /// The store does not know who uses a lease, but the holder's value and the lease's other keys often name it.
-    async fn holder(&self, context: &Context, session: &Session, first: &KeyValue) -> Result<Value, Error> {
-        let pair = self.reader.range(context, recipe::get(&first.key)).await?.response.result.kvs.pop();
-        let mut holder = excerpt(&pair.map_or_default(|pair| pair.value), VALUE_BYTES_MAX);
+    async fn holder(&self, session: &Session, first: &KeyValue) -> Result<Value, Error> {
+        let mut holder = excerpt(&first.value, VALUE_BYTES_MAX);
         let (_, attached) = self.leases.attached(&Context::MEMBER, first.lease).await?;
         let others = attached.iter().flatten().filter(|key| **key != first.key && session.may_read(key));
         holder["keys"] = others.take(HOLDER_KEYS_MAX).map(|key| preview(key, KEY_BYTES_MAX)).collect();
@@ -114,6 +115,10 @@ impl Locks {
 
 fn queue_of(name: &[u8]) -> RangeRequest {
     RangeRequest { limit: CONTENDERS_MAX, keys_only: true, ..recipe::first(&recipe::prefix_of(name)) }
+}
+
+fn lease_in(key: &Bytes) -> Option<u64> {
+    split_contender(key).map(|(_, lease)| lease)
 }
 
 /// The name and the lease in a key of the form `NAME/LEASE`.

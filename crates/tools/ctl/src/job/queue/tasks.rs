@@ -52,8 +52,8 @@ pub(super) struct AddArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     delay: Option<u64>,
     /// Run only one task with this key at a time
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
-    key: Option<String>,
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    task_key: Option<String>,
     /// Take the place of the task with this ID, in any state; if that is running, after its run
     #[arg(long, requires = "id")]
     replace: bool,
@@ -67,7 +67,7 @@ pub(super) async fn add(arguments: &AddArgs, settings: &Settings, streams: &mut 
         id,
         payload,
         delay_ms: arguments.delay.unwrap_or_default(),
-        key: key.or_else(|| arguments.key.clone()).unwrap_or_default(),
+        key: key.or_else(|| arguments.task_key.clone()).unwrap_or_default(),
         action: if arguments.replace { task_addition::Action::Replace } else { task_addition::Action::Add }.into(),
     };
     let tasks: Vec<pb::TaskAddition> = match &arguments.file {
