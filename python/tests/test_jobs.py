@@ -126,7 +126,7 @@ def test_wrong_handler_fails_at_once(db: Client) -> None:
 
     job = db.submit("wrong", ["a"], pause=0)
     untyped: Any = coroutine
-    with pytest.raises(TypeError, match="coroutine"):
+    with pytest.raises(TypeError, match="plain function"):
         db.work("wrong", untyped)
     db.work("wrong", number)
     assert "result of a handler" in job.errors()[0] and job.wait().repeated_after_error == 0

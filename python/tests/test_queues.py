@@ -231,7 +231,7 @@ def test_wrong_arguments_are_explained(db: Client) -> None:
         (lambda: queue.add(db, "", id=42), "must be str"),
         (lambda: db.queue("misused", codec=sinew.JSON).add(db, float("nan")), "JSON"),
         (lambda: db.queue("misused", timeout=0), "positive"),
-        (lambda: untyped.queue("misused", limit=1), "no setting limit"),
+        (lambda: untyped.queue("misused", priority=1), "no setting priority"),
     ]
     for call, text in cases:
         with pytest.raises((TypeError, ValueError), match=text):

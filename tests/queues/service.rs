@@ -237,9 +237,9 @@ async fn a_malformed_task_fails_alone(cluster: &Cluster) {
     assert_eq!(edited.finished("waiting").await.expect("a task").state, "failed");
 
     let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
-    let listed = http.post("/console/api/failures", json!({"job": "edited"})).await.ok();
-    assert_eq!(listed["failures"][0]["task"], "failed", "{listed}");
-    assert_eq!(listed["failures"][1]["task"], "waiting", "{listed}");
+    let listed = http.post("/console/api/tasks", json!({"name": "edited", "state": "failed"})).await.ok();
+    assert_eq!(listed["tasks"][0]["id"], "waiting", "{listed}");
+    assert_eq!(listed["tasks"][1]["id"], "failed", "{listed}");
 }
 
 async fn malformed_runs_are_restored_or_deleted(client: &Client) {
