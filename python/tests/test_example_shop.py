@@ -63,7 +63,9 @@ def test_its_books_are_exact_under_kills(tmp_path: Path) -> None:
         assert {entry.version for prefix in ("shipped", "reports") for entry in db.list(f"store/{prefix}/")} == {1}
         assert [task.id for task in db.queue("mail").tasks("delayed")] == ["reminder-unpaid"]
         wait_until(lambda: parcels.backlog().workers == 2)
-        assert run(sys.executable, SHOP, "status", env=cluster.environment()).startswith("parcels: 0 ready, 2 workers\n")
+        assert run(sys.executable, SHOP, "status", env=cluster.environment()).startswith(
+            "parcels: 0 ready, 2 workers\n"
+        )
         for worker in workers:
             worker.terminate()
         assert [worker.wait(TIMEOUT_SECONDS) for worker in workers] == [0, 0]

@@ -1,6 +1,7 @@
 """The installed package: its examples, also beside other etcd clients, and the ways to install it."""
 
 import os
+import subprocess
 import sys
 import tomllib
 from importlib.metadata import distribution

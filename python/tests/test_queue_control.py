@@ -140,19 +140,24 @@ def test_the_old_payload_of_a_replaced_task_neither_runs_again_nor_fails_it(db: 
     assert (seen, task.status().state) == ([b"old", b"new"], "committed")
 
 
-def test_a_failed_task_group_uses_up_an_attempt(db: Client) -> None:
+def test_the_children_of_a_task_group_defer_and_fail_its_task(db: Client) -> None:
     async def fail() -> None:
-        raise KeyError("in a child")
+        raise errors.pop()
 
     async def fan_out(task: AsyncTask) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(fail())
 
+    errors = [KeyError("in a child"), sinew.Later(0)]
     queue = db.queue("task-group", tries=1)
-    task = queue.add(db, "")
+    task = queue.add(db, "", id="vm")
     with queue.worker(fan_out):
         wait_until(lambda: task.status().state == "failed")
-    assert "in a child" in task.status().traceback
+    assert task.status().error == "KeyError: 'in a child'"
+    replaced = queue.add(db, "", id="vm", replace=True).status()
+    assert (replaced.state, replaced.failures, replaced.error) == ("ready", 0, "KeyError: 'in a child'")
+    with pytest.raises(sinew.TaskNotFound, match='its ID is "vm"'):
+        queue.task("task-group/vm").status()
 
 
 def test_ctrl_c_waits_for_an_async_handler(db: Client) -> None:
@@ -263,14 +268,16 @@ def test_lists_continue_after_a_key(db: Client) -> None:
     for after, reverse, expected in [
         ("cursor/b", False, b"cd"),
         ("cursor/c", True, b"ba"),
-        ("a", False, b"abcd"),
-        ("z", True, b"dcba"),
-        ("z", False, b""),
-        ("a", True, b""),
+        ("", False, b"abcd"),
+        ("cursor/z", True, b"dcba"),
+        ("cursor/z", False, b""),
+        ("cursor/", True, b""),
     ]:
         assert b"".join(entry.value for entry in db.list("cursor/", after=after, reverse=reverse)) == expected
         listed = db.transact(Transaction.list, "cursor/", after=after, reverse=reverse)
         assert b"".join(entry.value for entry in listed) == expected
+    with pytest.raises(ValueError, match="whole key"):
+        list(db.list("cursor/", after="b"))
 
 
 def test_a_test_server_ends_with_its_process(monkeypatch: pytest.MonkeyPatch) -> None:

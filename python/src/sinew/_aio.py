@@ -39,12 +39,25 @@ class AsyncClient(AsyncTransactor):
         return key_value(await complete(self._handle.core.entry(key, revision)))
 
     def list(
-        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
+        self,
+        prefix: Data,
+        *,
+        revision: int = 0,
+        limit: int | None = None,
+        reverse: bool = False,
+        after: Data | None = None,
     ) -> AsyncIterator[KeyValue]:
         return self._iterate((prefix, None, limit, reverse, after), revision)
 
     def range(
-        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
+        self,
+        start: Data,
+        end: Data,
+        *,
+        revision: int = 0,
+        limit: int | None = None,
+        reverse: bool = False,
+        after: Data | None = None,
     ) -> AsyncIterator[KeyValue]:
         return self._iterate((start, encode(end), limit, reverse, after), revision)
 

@@ -81,7 +81,13 @@ class Client:
         return key_value(finish(self._handle.core.entry(key, revision)))
 
     def list(
-        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
+        self,
+        prefix: Data,
+        *,
+        revision: int = 0,
+        limit: int | None = None,
+        reverse: bool = False,
+        after: Data | None = None,
     ) -> Iterator[KeyValue]:
         """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances.
 
@@ -90,7 +96,14 @@ class Client:
         return self._iterate((prefix, None, limit, reverse, after), revision)
 
     def range(
-        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False, after: Data | None = None
+        self,
+        start: Data,
+        end: Data,
+        *,
+        revision: int = 0,
+        limit: int | None = None,
+        reverse: bool = False,
+        after: Data | None = None,
     ) -> Iterator[KeyValue]:
         """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
         return self._iterate((start, encode(end), limit, reverse, after), revision)

@@ -37,6 +37,8 @@ class QueueBase(ABC, Generic[T]):
     """`T` refers to a task."""
 
     def __init__(self, handle: Handle, name: str, codec: Codec) -> None:
+        if isinstance(codec, str | bytes):
+            raise TypeError(f"pass an object such as sinew.JSON as the codec, not {codec!r}")
         self.name = name
         self._handle = handle
         self._codec = codec
@@ -48,13 +50,36 @@ class QueueBase(ABC, Generic[T]):
     # An async transaction also has the type of an async client, but its writes are not awaited.
     @overload
     def add(
-        self, tx: Transactor | AsyncTransaction, payload: Any, *, delay: float = 0, id: str | None = None, key: str | None = None, replace: bool = False
+        self,
+        tx: Transactor | AsyncTransaction,
+        payload: Any,
+        *,
+        delay: float = 0,
+        id: str | None = None,
+        key: str | None = None,
+        replace: bool = False,
     ) -> T: ...
     @overload
     def add(
-        self, tx: AsyncTransactor, payload: Any, *, delay: float = 0, id: str | None = None, key: str | None = None, replace: bool = False
+        self,
+        tx: AsyncTransactor,
+        payload: Any,
+        *,
+        delay: float = 0,
+        id: str | None = None,
+        key: str | None = None,
+        replace: bool = False,
     ) -> Coroutine[Any, Any, T]: ...
-    def add(self, tx: Any, payload: Any, *, delay: float = 0, id: str | None = None, key: str | None = None, replace: bool = False) -> Any:
+    def add(
+        self,
+        tx: Any,
+        payload: Any,
+        *,
+        delay: float = 0,
+        id: str | None = None,
+        key: str | None = None,
+        replace: bool = False,
+    ) -> Any:
         """Adds a task when `tx` commits. With a client in place of `tx`, it commits alone; await it with `db.aio`.
 
         The task is due after `delay` seconds, and tasks with the same `key` run one at a time. While the queue keeps a
@@ -66,13 +91,15 @@ class QueueBase(ABC, Generic[T]):
             check_id(id)
         elif replace:
             raise ValueError("replace needs the id of the task to replace")
+        if not isinstance(key, str | None) or not isinstance(delay, int | float):
+            raise TypeError(f"the key must be str and the delay a number of seconds, not {key!r} and {delay!r}")
         if key == "":
             raise ValueError("the key of a task must not be empty: pass None for no key")
         encoded = self._codec.encode(payload)
         return _within(tx, lambda core: self.task(core.add_task(self.name, id, encoded, delay, key or "", replace)))
 
     @overload
-    def cancel(self, tx: Transactor | AsyncTransaction, id: str) -> None: ...
+    def cancel(self, tx: Transactor | AsyncTransaction, id: str) -> None: ...  # type: ignore[overload-overlap]
     @overload
     def cancel(self, tx: AsyncTransactor, id: str) -> Coroutine[Any, Any, None]: ...
     def cancel(self, tx: Any, id: str) -> Any:

@@ -28,11 +28,15 @@ class Reader:
         """The value of each key, or None, in the same order. One request reads up to 1,000 keys."""
         return [entry and entry[1] for entry in finish(self._core.entries(_listed(keys), self._is_guarded))]
 
-    def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
+    def list(
+        self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None
+    ) -> Sequence[KeyValue]:
         """The keys with a prefix, in order. If `limit` is reached, the keys beyond the last one count as not read."""
         return self._scan((prefix, None, limit, reverse, after))
 
-    def range(self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
+    def range(
+        self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None
+    ) -> Sequence[KeyValue]:
         """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
         return self._scan((start, encode(end), limit, reverse, after))
 
@@ -64,7 +68,9 @@ class AsyncReader:
     async def get_many(self, keys: Iterable[Data]) -> builtins.list[bytes | None]:
         return [entry and entry[1] for entry in await complete(self._core.entries(_listed(keys), self._is_guarded))]
 
-    async def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None) -> Sequence[KeyValue]:
+    async def list(
+        self, prefix: Data, *, limit: int | None = None, reverse: bool = False, after: Data | None = None
+    ) -> Sequence[KeyValue]:
         return await self._scan((prefix, None, limit, reverse, after))
 
     async def range(

@@ -182,12 +182,23 @@ def _report_of(
     task: Task | AsyncTask, error: BaseException, codec: Codec | None, errors: list[BaseException] | None
 ) -> Failed | Deferred:
     task.tx._core.abort()
-    if isinstance(error, Later) and codec is not None:
-        return Deferred(error.delay)
+    causes = _leaves(error)
+    delays = [cause.delay for cause in causes if isinstance(cause, Later)]
+    if len(delays) == len(causes) and codec is not None:
+        return Deferred(max(delays))
     log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=error)
     if errors is not None:
         errors.append(error)
-    return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
+    cause = next((cause for cause in causes if not isinstance(cause, Later)), error)
+    is_final = any(isinstance(cause, PermanentFailure) for cause in causes)
+    return Failed(_describe(cause, with_traceback=codec is not None), is_final)
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """The exception itself, or those in a group, such as that of an `asyncio.TaskGroup`."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
 
 
 def _is_sigterm_of_subprocess(error: BaseException) -> bool:

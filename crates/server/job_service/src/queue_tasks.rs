@@ -37,7 +37,11 @@ pub(crate) async fn read(client: &Client, record: &JobRecord, id: &str) -> Resul
     check_id(id).map_err(refused)?;
     let found = client.query(status::Lookup::new(record, id)).await?.map_err(|damaged| data_loss(&damaged))?;
     found.ok_or_else(|| {
-        Error::not_found(format!("the queue {:?} has no task {id:?}: it was never added, or has expired", record.name))
+        let cause = match id.strip_prefix(&format!("{}/", record.name)) {
+            Some(rest) => format!("if that is the task's name, its ID is {rest:?}"),
+            None => "it was never added, or has expired".to_owned(),
+        };
+        Error::not_found(format!("the queue {:?} has no task {id:?}: {cause}", record.name))
     })
 }
 

@@ -18,7 +18,7 @@ pub enum Attention {
 #[must_use]
 pub fn needed(now: &Backlog, before: Option<&Backlog>, is_open: bool) -> Vec<Attention> {
     let mut found = Vec::new();
-    let keeps_retrying = now.retrying > 0 && before.is_some_and(|before| before.retrying > 0);
+    let keeps_retrying = now.retrying > 0 && before.is_some_and(|before| before.retrying + before.failed > 0);
     if now.failed > 0 || keeps_retrying {
         found.push(Attention::Failing(now.failed, now.retrying));
     }
@@ -39,6 +39,8 @@ mod tests {
         assert_eq!(needed(&reminders, Some(&reminders), true), []);
         assert_eq!(needed(&retrying, Some(&reminders), true), []);
         assert_eq!(needed(&retrying, Some(&retrying), true), [Attention::Failing(0, 50)]);
+        let failed = Backlog { failed: 50, ..reminders };
+        assert_eq!(needed(&retrying, Some(&failed), true), [Attention::Failing(0, 50)], "they were replaced");
         assert_eq!(needed(&Backlog { failed: 1, ..reminders }, None, false), [Attention::Failing(1, 0)]);
 
         let waiting = Backlog { ready: 3, oldest_age_ms: UNSERVED_MS_MAX, ..Backlog::default() };

@@ -1,6 +1,6 @@
 //! The schedules of queues, which add a task at each planned time.
 //!
-//! Invariant: schedule `S` of the queue `Q` is the [schedule](crate::schedule) `Q:S`, so only its key decides where its
+//! Invariant: schedule `S` of the queue `Q` is the [schedule] `Q:S`, so only its key decides where its
 //! tasks go. A task is added in the transaction that marks its time as handled.
 
 use std::num::NonZeroU64;

@@ -151,7 +151,10 @@ impl TaskStatus {
         if matches!(self.phase, Phase::Running(_)) {
             return None;
         }
-        Some(self.rewrite(self.store(new, &new.state(), &new.past(&self.id))))
+        // A task that is replaced periodically would otherwise hide why it never commits.
+        let is_unfinished = matches!(&self.phase, Phase::Idle(idle) if idle.state != State::Cancelled);
+        let error = if is_unfinished { self.past.error.clone() } else { String::new() };
+        Some(self.rewrite(self.store(new, &new.state(), &TaskHistory { error, ..new.past(&self.id) })))
     }
 
     /// The replacement that the reaper has yet to put in its place.

@@ -60,6 +60,10 @@ async fn frequent_errors(service: &Service, queue: &str, streams: &mut Streams<'
     for (error, ids) in errors.iter().take(ERRORS_SHOWN) {
         writeln!(streams.out, "  {:>3}  {} (for example in {})", ids.len(), printable(error), printable(ids[0]))?;
     }
+    let others: usize = errors.iter().skip(ERRORS_SHOWN).map(|(_, ids)| ids.len()).sum();
+    if others > 0 {
+        writeln!(streams.out, "  {others:>3}  others; see `sinew queue tasks`")?;
+    }
     Ok(())
 }
 
