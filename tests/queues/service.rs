@@ -239,7 +239,7 @@ async fn a_malformed_task_fails_alone(cluster: &Cluster) {
     let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
     let listed = http.post("/console/api/tasks", json!({"name": "edited", "state": "failed"})).await.ok();
     assert_eq!(listed["tasks"][0]["id"], "waiting", "{listed}");
-    assert_eq!(listed["tasks"][1]["id"], "failed", "{listed}");
+    assert!(listed["tasks"][1].is_null(), "a state without a status is no task: {listed}");
 }
 
 async fn malformed_runs_are_restored_or_deleted(client: &Client) {
