@@ -62,10 +62,8 @@ def test_its_books_are_exact_under_kills(tmp_path: Path) -> None:
         assert values("store/shipped/").keys() == paid.keys()
         assert {entry.version for prefix in ("shipped", "reports") for entry in db.list(f"store/{prefix}/")} == {1}
         assert [task.id for task in db.queue("mail").tasks("delayed")] == ["reminder-unpaid"]
-        wait_until(lambda: parcels.backlog().workers == 2)
-        assert run(sys.executable, SHOP, "status", env=cluster.environment()).startswith(
-            "parcels: 0 ready, 2 workers\n"
-        )
+        expected = "parcels: 0 ready, 2 workers\n"
+        wait_until(lambda: run(sys.executable, SHOP, "status", env=cluster.environment()).startswith(expected))
         for worker in workers:
             worker.terminate()
         assert [worker.wait(TIMEOUT_SECONDS) for worker in workers] == [0, 0]

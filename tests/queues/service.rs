@@ -209,9 +209,13 @@ async fn failed_tasks_are_listed_in_bounded_pages(client: &Client) {
 }
 
 async fn the_gateway_and_the_metrics_have_the_backlog(cluster: &Cluster) {
-    let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
-    let all = http.post("/v3/sinew/queues/backlog", json!({})).await.ok();
-    assert_eq!(all["queues"][0], json!({"queue": "broken", "state": "open", "failed": "9", "workers": "0"}), "{all}");
+    eventually("the backlog, without the worker that has left", || async {
+        let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
+        let all = http.post("/v3/sinew/queues/backlog", json!({})).await.ok();
+        let expected = json!({"queue": "broken", "state": "open", "failed": "9", "workers": "0"});
+        if all["queues"][0] == expected { Ok(()) } else { Err(all.to_string()) }
+    })
+    .await;
     eventually("the metrics have the queue", || async {
         let found = metrics(cluster, 0).await;
         let tasks = found.values("sinew_queue_tasks", "queue=\"mail\"");
