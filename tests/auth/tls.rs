@@ -364,16 +364,14 @@ mod slow {
             std::fs::write(&revoked, list).expect("written");
             eventually("a revoked client is refused", || async {
                 let output = verb(&["get", "a"], "client");
-                if output.code == Some(0) { Err("it is still served".to_owned()) } else { Ok(()) }
+                // The revocation may also end a connection that was just accepted, which is no refusal.
+                let is_refused = output.code != Some(0) && cluster.output(0).contains("revocation list");
+                is_refused.ok_or("it is still accepted".to_owned())
             })
             .await;
-            for expected in [
-                "expired (serial",
-                "plaintext to a TLS port",
-                "it expired on",
-                "not signed by a trusted authority",
-                "revocation list",
-            ] {
+            for expected in
+                ["expired (serial", "plaintext to a TLS port", "it expired on", "not signed by a trusted authority"]
+            {
                 // The client may hear of a refusal before the line is written.
                 let is_logged = || async { cluster.output(0).contains(expected).ok_or("not in the log".to_owned()) };
                 eventually(expected, is_logged).await;

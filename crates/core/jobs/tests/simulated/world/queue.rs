@@ -169,6 +169,8 @@ impl World {
         let record = self.record();
         // The last shared claims are closed by their pools, or by the reaper.
         self.advance(2 * record.job.rules.timeout_ms);
+        // A delayed request may have paused the queue meanwhile.
+        self.drain()?;
         for number in 0..self.tasks {
             let step = self.task_status(number).and_then(|task| task.cancel());
             self.store.apply(step.unwrap_or_default());
