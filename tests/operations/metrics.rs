@@ -69,8 +69,16 @@ fn read_by_ours() -> Vec<&'static str> {
     let of_members = ["etcd_", "sinew_", "grpc_server_", "process_"];
     let mut names: Vec<_> = words.filter(|word| of_members.iter().any(|prefix| word.starts_with(prefix))).collect();
     // Only a standby, or a member with TLS or with queues, has these. The tests of those features read them.
-    let special = ["sinew_standby_lag_seconds", "sinew_standby_failing", "sinew_certificate_expiry_timestamp_seconds"];
-    names.retain(|name| !special.contains(name) && !name.starts_with("sinew_queue_"));
+    let special = [
+        "sinew_standby_lag_seconds",
+        "sinew_standby_failing",
+        "sinew_certificate_expiry_timestamp_seconds",
+        "sinew_queue_oldest_age_seconds",
+        "sinew_queue_retrying_tasks",
+        "sinew_queue_tasks",
+        "sinew_queue_workers",
+    ];
+    names.retain(|name| !special.contains(name));
     names.sort_unstable();
     names.dedup();
     names
