@@ -4,6 +4,7 @@
 //! [`Writer::finish`], and only if something was written.
 
 use std::ops::ControlFlow;
+use std::slice;
 
 use base::limits::{DELETE_HELD_BYTES_MAX, DELETE_PAIR_BYTES};
 use base::{ClusterVersion, Fault, LeaseId, Revision};
@@ -143,7 +144,10 @@ impl<'a> Writer<'a> {
                 }
             }
             ImportEvent::Delete(key, _) => match self.staged.get(&keys::current(key))? {
-                Some(row) => self.delete(key.clone(), &rows::read_header(&row)?, row),
+                Some(row) => {
+                    self.delete(key, &rows::read_header(&row)?, row)?;
+                    self.uncount(slice::from_ref(key))
+                }
                 // At the compaction floor, the deleted version is no longer known.
                 None => {
                     self.write_tombstone(key, 0);
@@ -160,7 +164,8 @@ impl<'a> Writer<'a> {
         if let Some(row) = self.staged.get(&row_key)? {
             let old = rows::read_header(&row)?;
             if old.modified < self.revision {
-                self.remove_current(key, &old, &row)?;
+                self.remove_current(key, row_key.clone(), &old, &row);
+                self.uncount(slice::from_ref(key))?;
                 // A restored snapshot may have a copy in history, which no tombstone would hide.
                 let copy = keys::history(key, old.modified, Rank::Version);
                 if self.staged.get(&copy)?.is_some() {
@@ -287,15 +292,15 @@ impl<'a> Writer<'a> {
         let are_all = rows.next().transpose()?.is_none();
         drop(rows);
         let mut count = 0;
-        for key in keys {
+        for key in &keys {
             if *bytes_left == 0 {
-                return Ok((count, false));
+                break;
             }
-            let row = scan::point(self.staged, &key, None)?;
+            let row = scan::point(self.staged, key, None)?;
             let header = row.as_ref().map(|row| rows::read_header(row)).transpose()?;
             match (row, header) {
                 (Some(row), Some(header)) if header.lease == id => {
-                    *bytes_left = bytes_left.saturating_sub(deleted_bytes(&key, &row));
+                    *bytes_left = bytes_left.saturating_sub(deleted_bytes(key, &row));
                     self.delete(key, &header, row)?;
                     count += 1;
                 }
@@ -305,7 +310,8 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        Ok((count, are_all))
+        self.uncount(&keys[..count])?;
+        Ok((count, are_all && count == keys.len()))
     }
 
     /// Deletes all keys of a range. Returns their number, and the pairs if they are requested and fit. Rejects before
@@ -317,7 +323,7 @@ impl<'a> Writer<'a> {
         budget: &mut Budget,
     ) -> Result<DeleteResult, ReadError> {
         let found = current_pairs(self.staged, self.version, delete, bytes_left)?;
-        let deleted = found.len() as i64;
+        let mut keys = Vec::with_capacity(found.len());
         let mut prev_kvs = Vec::new();
         for (key, row) in found {
             let row = match row {
@@ -331,21 +337,25 @@ impl<'a> Writer<'a> {
                     prev_kvs.push(kv);
                 }
             }
-            self.delete(key, &header, row)?;
+            self.delete(&key, &header, row)?;
+            keys.push(key);
         }
-        Ok(DeleteResult { deleted, prev_kvs })
+        self.uncount(&keys)?;
+        Ok(DeleteResult { deleted: keys.len() as i64, prev_kvs })
     }
 
-    fn delete(&mut self, key: Bytes, header: &Header, row: Bytes) -> Result<(), Fault> {
+    /// The caller must [`Self::uncount`] the key.
+    fn delete(&mut self, key: &Bytes, header: &Header, row: Bytes) -> Result<(), Fault> {
         if self.events.is_some() {
-            let prev_kv = self.before_this_revision(&key, header, &row)?;
+            let prev_kv = self.before_this_revision(key, header, &row)?;
             let kv = KeyValue { key: key.clone(), mod_revision: Revision(self.revision), ..KeyValue::default() };
             self.events.get_or_insert_default().push(Event { kind: EventKind::Delete, kv, prev_kv });
         }
         let rank = self.rank(header);
-        let history_key = Bytes::from(keys::history(&key, header.modified, rank));
+        let history_key = row_buffer::encode(|out| keys::write_history(out, key, header.modified, rank));
+        let current_key = row_buffer::encode(|out| keys::write_current(out, key));
         if rank == Rank::Version {
-            self.staged.put_deleted(history_key, row.clone(), &keys::current(&key));
+            self.staged.put_deleted(history_key, row.clone(), &current_key);
         } else {
             self.staged.put(history_key, row.clone());
         }
@@ -353,27 +363,33 @@ impl<'a> Writer<'a> {
             // They would hold the deferred values. Watches read the changes of this batch from history.
             self.events = None;
         }
-        self.write_tombstone(&key, header.modified);
-        self.remove_current(&key, header, &row)
+        self.write_tombstone(key, header.modified);
+        self.remove_current(key, current_key, header, &row);
+        Ok(())
     }
 
     /// Records the deletion of the version with mod revision `replaced`.
     fn write_tombstone(&mut self, key: &[u8], replaced: i64) {
-        self.staged.put(keys::history(key, self.revision, Rank::Tombstone).into(), Bytes::from_static(rows::TOMBSTONE));
-        let mut event = Vec::with_capacity(key.len() + 11);
-        rows::write_event(&mut event, EventKind::Delete, replaced, key);
-        self.staged.put(keys::event(self.revision, self.sub).into(), event.into());
+        let history_key = row_buffer::encode(|out| keys::write_history(out, key, self.revision, Rank::Tombstone));
+        self.staged.put(history_key, Bytes::from_static(rows::TOMBSTONE));
+        let event_key = row_buffer::encode(|out| keys::write_event(out, self.revision, self.sub));
+        self.staged.put(event_key, row_buffer::encode(|out| rows::write_event(out, EventKind::Delete, replaced, key)));
         self.sub += 1;
     }
 
-    fn remove_current(&mut self, key: &Bytes, header: &Header, row: &[u8]) -> Result<(), Fault> {
+    fn remove_current(&mut self, key: &Bytes, row_key: Bytes, header: &Header, row: &[u8]) {
         self.count(key, -Usage::of_row(key, header, row));
-        self.staged.delete(keys::current(key).into());
+        self.staged.delete(row_key);
         self.attach(key, header.lease, LeaseId(0));
         assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");
         self.state.keys -= 1;
-        if key_counts::remove(self.staged, key)? && !legacy::rules::buckets_ignore_bytes(self.version) {
-            self.bucket_starts.push(key.clone());
+    }
+
+    /// Removes deleted keys from their count buckets, with one search for each bucket. They are in ascending order.
+    fn uncount(&mut self, deleted: &[Bytes]) -> Result<(), Fault> {
+        let starts = key_counts::remove(self.staged, deleted)?;
+        if !legacy::rules::buckets_ignore_bytes(self.version) {
+            self.bucket_starts.extend(starts);
         }
         Ok(())
     }

@@ -252,15 +252,25 @@ fn not_counted(key: &[u8]) -> Fault {
     Fault::corrupt("buckets of keys", format!("key {key:?} is not counted in its bucket"))
 }
 
-/// Removes a deleted key from its bucket's count. Returns whether the bucket begins at that key, and has others.
-pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<bool, Fault> {
-    let (row_key, keys) = bucket_with(staged, key)?.filter(|(_, keys)| *keys > 0).ok_or_else(|| not_counted(key))?;
-    let is_left_behind = keys > 1 && keys::bucket_start(&row_key) == key;
-    match keys {
-        1 => staged.delete(row_key),
-        _ => staged.put(row_key, encode(keys - 1)),
+/// Stops counting these keys, which are in ascending order. Returns those that began a bucket with further keys, for
+/// [`end_bucket`].
+pub(crate) fn remove(staged: &mut Staged, mut removed: &[Bytes]) -> Result<Vec<Bytes>, Fault> {
+    let mut starts = Vec::new();
+    while let Some(last) = removed.last() {
+        let (row_key, keys) = bucket_with(staged, last)?.ok_or_else(|| not_counted(last))?;
+        let start = keys::bucket_start(&row_key);
+        let (earlier, within) = removed.split_at(removed.partition_point(|key| *key < start));
+        if keys > 1 && within[0] == start {
+            starts.push(start);
+        }
+        match keys.checked_sub(within.len() as u64).ok_or_else(|| not_counted(last))? {
+            0 => staged.delete(row_key),
+            left => staged.put(row_key, encode(left)),
+        }
+        removed = earlier;
     }
-    Ok(is_left_behind)
+    starts.reverse();
+    Ok(starts)
 }
 
 /// How many keys of `span` there are in the latest state, or were at the revision `at`. Stores that are read together

@@ -171,9 +171,9 @@ pub(crate) fn history(key: &[u8], revision: i64, rank: Rank) -> Vec<u8> {
 
 fn write_history_prefix(out: &mut Vec<u8>, key: &[u8]) {
     out.push(HISTORY);
-    for &byte in key {
-        out.push(byte);
-        if byte == 0 {
+    for part in key.split_inclusive(|byte| *byte == 0) {
+        out.extend_from_slice(part);
+        if part.ends_with(&[0]) {
             out.push(ESCAPE);
         }
     }

@@ -23,6 +23,13 @@ pub(crate) fn with_capacity(bytes: usize) -> Vec<u8> {
     buffer
 }
 
+/// The bytes that `write` appends to an empty buffer.
+pub(crate) fn encode(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut buffer = with_capacity(0);
+    write(&mut buffer);
+    share(buffer)
+}
+
 /// Returns the contents of a buffer, and keeps it for the next rows if it is small.
 pub(crate) fn share(mut buffer: Vec<u8>) -> Bytes {
     if buffer.len() > SHARED_BYTES_MAX {

@@ -14,8 +14,6 @@
 //! While the store is the source of a split, the sweep stops at the copy floor. In a retired store, it deletes all rows
 //! about keys.
 
-use std::collections::BTreeMap;
-
 use base::codec::put_varint;
 use base::{DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
@@ -24,7 +22,7 @@ use crate::model::outcome::EventKind;
 use crate::store::engine::{Batch, View};
 use crate::store::keys::{self, Rank};
 use crate::store::state::state;
-use crate::store::{retired, rows};
+use crate::store::{retired, row_buffer, rows};
 
 const VERSION: u8 = 1;
 /// In a retired store: followed by the key of the next row to delete, or by nothing if there is none.
@@ -69,7 +67,8 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
         // Events at the old floor were kept then, and can go now.
         cursor = Cursor { floor, done: false, revision: cursor.revision, sub: 0 };
     }
-    let mut deleted = BTreeMap::new();
+    let mut history = Vec::new();
+    let mut events = Vec::new();
     // An open transaction may still write above the last revision, and the cursor must not pass that.
     let (from, to) = keys::event_bounds(cursor.revision, cursor.sub, floor.min(last.0));
     let mut stopped = false;
@@ -81,14 +80,21 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
             stopped = true;
             break;
         }
-        sweep_event(&mut deleted, floor, revision.0, row_key, &row)?;
+        sweep_history(&mut history, floor, revision.0, &row)?;
+        if revision.0 < floor {
+            events.push(row_key);
+        }
     }
     if !stopped {
         // Events may still be written between the last revision and a floor above it; the next sweep handles them.
         cursor = Cursor { floor, done: true, revision: floor.min(last.0), sub: 0 };
     }
-    deleted.insert(Bytes::from_static(keys::SWEEP), Some(cursor.encode()));
-    Ok(Sweep { batch: Batch { rows: deleted.into_iter().collect() }, done: cursor.done })
+    history.sort_unstable();
+    // Several events of one revision may name the same row.
+    history.dedup();
+    let deleted = |row_keys: Vec<Bytes>| Batch { rows: row_keys.into_iter().map(|row_key| (row_key, None)).collect() };
+    let progress = Batch { rows: vec![(Bytes::from_static(keys::SWEEP), Some(cursor.encode()))] };
+    Ok(Sweep { batch: Batch::joined([deleted(history), progress, deleted(events)]), done: cursor.done })
 }
 
 /// The position is stored, because a scan from the first row would pass all earlier deletions again.
@@ -106,25 +112,19 @@ fn sweep_retired(view: &dyn View, rows_max: usize) -> Result<Sweep, Fault> {
     Ok(Sweep { batch: Batch::joined([Batch { rows }]), done: next.is_empty() })
 }
 
-fn sweep_event(
-    deleted: &mut BTreeMap<Bytes, Option<Bytes>>,
-    floor: i64,
-    revision: i64,
-    row_key: Bytes,
-    row: &Bytes,
-) -> Result<(), Fault> {
+/// Collects the keys of the history rows that the event in `row` has made unreadable.
+fn sweep_history(deleted: &mut Vec<Bytes>, floor: i64, revision: i64, row: &Bytes) -> Result<(), Fault> {
     let event = rows::read_event(row)?;
+    let mut delete =
+        |revision, rank| deleted.push(row_buffer::encode(|out| keys::write_history(out, &event.key, revision, rank)));
     let below = revision < floor;
     if event.replaced > 0 && event.replaced < revision {
-        deleted.insert(keys::history(&event.key, event.replaced, Rank::Version).into(), None);
+        delete(event.replaced, Rank::Version);
     } else if event.replaced == revision && below {
-        deleted.insert(keys::history(&event.key, revision, Rank::Transient).into(), None);
+        delete(revision, Rank::Transient);
     }
-    if below {
-        if event.kind == EventKind::Delete {
-            deleted.insert(keys::history(&event.key, revision, Rank::Tombstone).into(), None);
-        }
-        deleted.insert(row_key, None);
+    if below && event.kind == EventKind::Delete {
+        delete(revision, Rank::Tombstone);
     }
     Ok(())
 }
