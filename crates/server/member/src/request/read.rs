@@ -353,7 +353,12 @@ impl Reader {
         }
         let partitions =
             self.state.stores.routing.groups(&self.state.stores.routing.get().reach_of(&query.span, query.from));
-        self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
+        let read = async {
+            self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
+        };
+        let Span::Key(key) = &query.span else { return read.await };
+        // A proclamation wakes all observers of an election.
+        self.state.key_histories.run((key.clone(), query.from, current, budget.events_max), read).await
     }
 
     /// Reads from holders, and reserves memory as the response grows. If there is none, it waits and starts again.

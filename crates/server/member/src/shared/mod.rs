@@ -30,5 +30,6 @@ pub mod quota;
 pub mod readiness;
 pub mod requester;
 pub mod settings;
+pub mod single_flight;
 pub(crate) mod sliding;
 pub mod topology;

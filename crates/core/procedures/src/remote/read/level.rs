@@ -63,6 +63,17 @@ pub(super) async fn choose<H: RemoteReadHost>(
     {
         return Ok(At::Exactly(revision));
     }
+    without_confirmation(host, partitions, recency, is_one_call).await
+}
+
+/// Like [`choose`], after no leader has responded.
+pub(super) async fn without_confirmation<H: RemoteReadHost>(
+    host: &H,
+    partitions: &[GroupId],
+    recency: Recency,
+    is_one_call: bool,
+) -> Result<At, Error<H::Error>> {
+    let now = host.now();
     match host.freshness(|freshness| freshness.plan_at_holders(now, partitions, recency)) {
         // Without a leader, the member's own barrier reports the cause.
         HolderPlan::Current if is_one_call && host.may_read_directly() && host.has_leader() => {

@@ -18,6 +18,7 @@ use super::scatter::{Header, scatter};
 use super::stream::Stream;
 use super::txn;
 use crate::consistency::Recency;
+use crate::host::if_leader_responds;
 use crate::routing::{self, Routing};
 
 /// The maximum number of attempts for a read that compactions or new rules overtake.
@@ -94,6 +95,10 @@ impl Snapshot {
         let partitions = routing.groups(&subject.reach(&routing));
         // The ranges of a transaction need their revision first. Without compares, that would take a call of its own.
         let is_one_call = partitions.len() == 1 && !matches!(subject, Subject::Txn(txn) if txn.compares.is_empty());
+        let is_serializable_range = recency.is_serializable() && matches!(subject, Subject::Range(_));
+        if is_serializable_range && is_one_call && host.may_read_directly() && host.has_leader() {
+            return Ok(Self { recency, routing, partitions, at: At::Current(host.auth_version()), attempts: 1 });
+        }
         let mut at = level::choose(host, &partitions, recency, is_one_call).await?;
         if matches!(at, At::AtLeast(_)) && partitions.len() > 1 {
             // Holders may be complete up to different revisions. All of them can serve the lowest.
@@ -193,8 +198,19 @@ impl Snapshot {
         known_count: Option<u64>,
     ) -> Result<Merge, Error<H::Error>> {
         loop {
-            let attempt =
-                Merge::open(host, self.partitions.clone(), self.at, request, known_count, host.page_bytes()).await;
+            let opening = Merge::open(host, self.partitions.clone(), self.at, request, known_count, host.page_bytes());
+            let attempt = if self.recency.is_serializable() && self.is_direct() {
+                // It is tried as a linearizable read, so that revisions do not decrease while there is a leader.
+                match if_leader_responds(host, Box::pin(opening)).await {
+                    None | Some(Err(Error::NoLeader | Error::Call(_) | Error::Host(_))) => {
+                        self.at = level::without_confirmation(host, &self.partitions, self.recency, true).await?;
+                        continue;
+                    }
+                    Some(attempt) => attempt,
+                }
+            } else {
+                opening.await
+            };
             if let Some(merge) = unless_overtaken(attempt)?
                 && self.accepts(host, merge.header).await?
             {
