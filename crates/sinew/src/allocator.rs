@@ -10,6 +10,8 @@ use std::{io, thread};
 /// With a second, a member that serves many large reads concurrently is resident with two or three times the memory
 /// that it uses. With no delay, puts would pay for repeatedly releasing and faulting in pages.
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
+/// An idle process frees nothing, so each purge also waits for this much of its CPU time.
+const PURGE_CPU_TIME: Duration = Duration::from_millis(5);
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -30,6 +32,7 @@ pub(crate) fn allocations() -> Option<u64> {
 pub(crate) fn start_purging() -> io::Result<()> {
     let purge = || {
         loop {
+            platform::system().sleep_for_cpu_time(PURGE_CPU_TIME);
             thread::sleep(PURGE_INTERVAL);
             mimalloc::collect(true);
         }

@@ -34,6 +34,8 @@ impl System for Portable {
         needs_linux("setting the niceness of a thread")
     }
 
+    fn sleep_for_cpu_time(&self, _time: Duration) {}
+
     fn allow_huge_pages(&self) {}
 
     fn descriptor_limit_max(&self, hard_limit: Option<u64>) -> Option<u64> {

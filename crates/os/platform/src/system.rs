@@ -45,6 +45,10 @@ pub trait System {
     /// Sets the niceness of the calling thread only.
     fn set_thread_niceness(&self, niceness: i32) -> io::Result<()>;
 
+    /// Blocks the calling thread until this process has used this much further CPU time. It may return earlier, and the
+    /// fallback returns at once.
+    fn sleep_for_cpu_time(&self, time: Duration);
+
     /// Lets this process and its future children use transparent huge pages as the machine is configured. The fallback
     /// does nothing.
     fn allow_huge_pages(&self);

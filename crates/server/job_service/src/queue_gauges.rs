@@ -1,22 +1,27 @@
 //! Counts the backlogs of queues for `/metrics` and `sinew status`, neither of which waits for a count.
 //!
 //! Invariant: only the member that does the housekeeping reports queues. A queue that cannot be counted has no series,
-//! so that an autoscaler does not take it for empty.
+//! so that an autoscaler does not take it for empty. A count is reused only if the keys of its queue were watched from
+//! before it began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::Revision;
 use futures_util::future::join_all;
 use jobs::queue::attention::{self, Attention};
 use jobs::queue::backlog::Backlog;
 use jobs::reaper::Jobs;
 use jobs::{JobRecord, JobState, Layout, keys};
+use member::errors::Error;
 use member::metrics::queues::{Clauses, QUEUES_MAX};
 use member::request::{Context, RequestPath};
+use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
 use tokio::task::JoinSet;
 
+use crate::client::Client;
 use crate::queue_access::{QueueAccess, describe_backlog};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -24,7 +29,28 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const COUNTS_MAX: usize = 16;
 
 /// By the names of their queues.
-type Backlogs = BTreeMap<String, Backlog>;
+type Backlogs = BTreeMap<String, Counted>;
+
+struct Counted {
+    backlog: Backlog,
+    /// The revision of the queue's definition.
+    defined: Revision,
+    /// The changes since before the count. Only a queue at rest is watched, because that costs time for each change.
+    changes: Option<Wait>,
+}
+
+impl Counted {
+    /// Whether no task becomes due or older as time passes.
+    const fn is_at_rest(&self) -> bool {
+        self.backlog.ready + self.backlog.delayed + self.backlog.running == 0
+    }
+
+    fn is_current(&self, client: &Client, record: &JobRecord) -> bool {
+        let is_unchanged = self.changes.as_ref().is_some_and(|changes| !changes.take_changed());
+        // A lost partition can delay the reports of changes.
+        is_unchanged && self.defined == record.changed && !client.has_unavailable_partition()
+    }
+}
 
 pub(crate) struct QueueGauges {
     state: Arc<MemberState>,
@@ -77,7 +103,7 @@ async fn count(
     state: Arc<MemberState>,
     access: Arc<QueueAccess>,
     queues: Vec<JobRecord>,
-    before: Backlogs,
+    mut before: Backlogs,
 ) -> Backlogs {
     let client = access.client(Context::MEMBER);
     let layout = client.layout();
@@ -85,19 +111,22 @@ async fn count(
     let mut described = Vec::new();
     let mut needs = Vec::new();
     for records in queues.chunks(COUNTS_MAX) {
-        let counts = join_all(records.iter().map(|record| access.backlog(&client, record)));
-        for (record, counted) in records.iter().zip(counts.await) {
-            let backlog = match counted {
-                Ok(backlog) => backlog,
+        let earlier: Vec<_> = records.iter().map(|record| before.remove(&record.name)).collect();
+        let backlogs_before: Vec<_> = earlier.iter().map(|it| it.as_ref().map(|counted| counted.backlog)).collect();
+        let counts = join_all(records.iter().zip(earlier).map(|(record, it)| recount(&access, &client, record, it)));
+        for ((record, counted), backlog_before) in records.iter().zip(counts.await).zip(backlogs_before) {
+            let counted = match counted {
+                Ok(counted) => counted,
                 Err(error) => {
                     tracing::debug!(%error, "cannot count the tasks of a queue");
                     continue;
                 }
             };
-            let needed = attention::needed(&backlog, before.get(&record.name), record.job.state == JobState::Open);
+            let is_open = record.job.state == JobState::Open;
+            let needed = attention::needed(&counted.backlog, backlog_before.as_ref(), is_open);
             needs.extend(needed.into_iter().map(|need| (record.name.as_str(), need)));
-            described.push(describe_backlog(record, backlog, layout));
-            backlogs.insert(record.name.clone(), backlog);
+            described.push(describe_backlog(record, counted.backlog, layout));
+            backlogs.insert(record.name.clone(), counted);
         }
     }
     // Members of 0.6 list no workers, and pass on no such finding.
@@ -105,6 +134,26 @@ async fn count(
         if layout == Layout::Version7 { clauses(&needs, client.auth().is_enabled()) } else { Clauses::default() };
     state.metrics.queues.set(described, clauses);
     backlogs
+}
+
+async fn recount(
+    access: &QueueAccess,
+    client: &Client,
+    record: &JobRecord,
+    earlier: Option<Counted>,
+) -> Result<Counted, Error> {
+    let is_quiet = match earlier {
+        Some(counted) if counted.is_current(client, record) => return Ok(counted),
+        Some(counted) => counted.is_at_rest() && counted.changes.is_none(),
+        None => true,
+    };
+    // Beyond the member's limit on waits, a queue is counted every time.
+    let changes = if is_quiet { client.wait_for(On::Prefix(keys::queue_prefix(&record.name))).ok() } else { None };
+    let mut counted = Counted { backlog: access.backlog(client, record).await?, defined: record.changed, changes };
+    if !counted.is_at_rest() {
+        counted.changes = None;
+    }
+    Ok(counted)
 }
 
 /// Describes the first queue of each kind. Every user sees a finding, but not every user may read the names of queues.

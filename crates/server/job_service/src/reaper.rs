@@ -32,7 +32,7 @@ use crate::queue_gauges::QueueGauges;
 use crate::schedules::Schedules;
 use crate::{data_loss, get, is_permanent, lookup, queue_tasks, range};
 
-/// The pause between two rounds.
+/// The interval between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of consecutive passes over one job, so that other jobs do not starve.
 const PASSES_MAX: usize = 20;
@@ -86,7 +86,7 @@ struct Problems {
 impl Reaper {
     async fn run(mut self) {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            clock::next_poll(INTERVAL).await;
             let mut problems = Problems::default();
             if self.client.leader() != Some(self.client.member()) || self.client.refusal().is_some() {
                 self.definitions = Definitions::default();

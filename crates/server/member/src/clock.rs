@@ -1,6 +1,7 @@
 //! The server's source of time and random numbers.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::Instant;
 use jiff::Timestamp;
@@ -10,6 +11,13 @@ use jiff::Timestamp;
 pub fn now() -> Instant {
     let uptime = platform::system().uptime();
     Instant(uptime.as_secs() * 1_000_000 + u64::from(uptime.subsec_micros()))
+}
+
+/// Sleeps until the next multiple of an interval, so that the polls of an idle member share their wake-ups.
+pub fn next_poll(interval: Duration) -> tokio::time::Sleep {
+    static START: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
+    let polls = START.elapsed().as_nanos() / interval.as_nanos() + 1;
+    tokio::time::sleep_until(*START + Duration::from_nanos_u128(polls * interval.as_nanos()))
 }
 
 /// A random number from the operating system, for identifiers and seeds.

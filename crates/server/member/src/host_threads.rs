@@ -145,7 +145,7 @@ impl HostThreads<'_> {
         self.failure.knows(DirWatch::of(&data)?);
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
-        let (received, stop) = (Arc::default(), self.failure.watch());
+        let received = Arc::default();
         let usage = UsageMeter::new(
             Arc::clone(&stores),
             Arc::clone(&self.state.damage),
@@ -180,7 +180,8 @@ impl HostThreads<'_> {
             node: node_sender.clone(),
             is_damaged: false,
         };
-        let mut threads = vec![self.spawn("disk", move || watch.run(usage, care, &stop))?];
+        let pauses = Arc::clone(maintenance);
+        let mut threads = vec![self.spawn("disk", move || watch.run(usage, care, &pauses))?];
         let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
 

@@ -48,6 +48,13 @@ impl System for Linux {
         Ok(setpriority_process(Some(gettid()), niceness)?)
     }
 
+    fn sleep_for_cpu_time(&self, time: Duration) {
+        if let Ok(time) = time.try_into() {
+            // A signal or a sandbox ends the wait early.
+            let _ = rustix::thread::clock_nanosleep_relative(ClockId::ProcessCPUTime, &time);
+        }
+    }
+
     fn allow_huge_pages(&self) {
         // A sandbox that forbids this call also forbids disabling them.
         let _ = disable_transparent_huge_pages(false);

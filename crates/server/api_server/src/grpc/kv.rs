@@ -162,7 +162,7 @@ impl pb::kv_server::Kv for KvService {
             let maintenance = &self.state.maintenance;
             maintenance.swept(Revision(request.revision)).await;
             // The sweep only writes tombstones. The rows occupy disk space until the engine has rewritten their tables.
-            maintenance.space_reclaimed(maintenance.reclaim_space()).await;
+            maintenance.space_reclaimed(maintenance.reclaim_space(storage::Effort::Proportionate)).await;
         }
         Ok(Response::new(pb::CompactionResponse { header: self.state.header(revision) }))
     }

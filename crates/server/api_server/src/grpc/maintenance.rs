@@ -236,7 +236,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     /// The engine reclaims disk space continuously. This call waits until all reclaimable space is freed.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
         let maintenance = &self.state.maintenance;
-        maintenance.space_reclaimed(maintenance.reclaim_space()).await;
+        maintenance.space_reclaimed(maintenance.reclaim_space(storage::Effort::Thorough)).await;
         // etcd sends this response without a header.
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }

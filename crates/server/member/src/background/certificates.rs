@@ -10,6 +10,7 @@ use tls::certificate::{Expiry, date, now};
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::clock;
 use crate::duties::Duties;
 use crate::shared::certificates::Certificates;
 
@@ -31,7 +32,7 @@ pub async fn keep_current(certificates: Arc<Certificates>, duties: Arc<Duties>, 
         drop(tokio::task::spawn_blocking(move || reloaded.refresh(&duties)).await);
         reminders.log_expiry(certificates.kept());
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = clock::next_poll(POLL_INTERVAL) => {}
             _ = stop.changed() => return,
         }
     }

@@ -9,6 +9,7 @@ use procedures::split;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::clock;
 use crate::request::{LocalMember, OnLearner};
 use crate::store::Stores;
 
@@ -18,7 +19,7 @@ pub(super) async fn run(member: Arc<LocalMember>, stores: Arc<Stores>, mut stop:
     let mut copiers = BTreeMap::<GroupId, JoinHandle<()>>::new();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(split::POLL_INTERVAL) => {}
+            () = clock::next_poll(split::POLL_INTERVAL) => {}
             Ok(()) = replicas_changed.changed() => {}
             _ = stop.changed() => return copiers.values().for_each(JoinHandle::abort),
         }

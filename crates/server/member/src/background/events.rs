@@ -15,7 +15,7 @@ use procedures::host::HostError as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::clock::unix_ms;
+use crate::clock::{self, unix_ms};
 use crate::duties::Duty;
 use crate::errors::Error;
 use crate::events::changes::{Changes, abridged};
@@ -76,7 +76,7 @@ impl EventRecorder {
         let (mut leaderless, mut has_had_leader) = (None::<(Instant, BTreeSet<NodeId>)>, false);
         let mut overload = Overload::default();
         loop {
-            sleep(TICK).await;
+            clock::next_poll(TICK).await;
             if !state.node_status.has_leader() {
                 let (since, unreachable) = leaderless.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
                 if has_had_leader && since.elapsed() >= ABSENCE_MIN && unreachable.is_empty() {
@@ -133,7 +133,7 @@ impl EventRecorder {
     async fn record_changes(&self) {
         let mut leadership = None::<Leadership>;
         loop {
-            sleep(TICK).await;
+            clock::next_poll(TICK).await;
             let (leader, term) = self.state.node_status.look(|status| (status.leader, status.ballot.round));
             leadership.take_if(|known| leader != Some(self.state.me) || known.term != term);
             if leader != Some(self.state.me) {

@@ -9,9 +9,9 @@ use base::GroupId;
 use base::limits::DELETE_BYTES_MAX;
 use mvcc::Command;
 use tokio::sync::watch;
-use tokio::time::sleep;
 use tracing::info;
 
+use crate::clock;
 use crate::duties::Duty;
 use crate::errors::Error;
 use crate::memory::delete_bytes_max;
@@ -26,7 +26,7 @@ pub(super) async fn run(state: Arc<MemberState>, node: Arc<NodeClient>, mut stop
         let mut current = BTreeSet::new();
         let mut limit = delete_bytes_max();
         loop {
-            sleep(POLL_INTERVAL).await;
+            clock::next_poll(POLL_INTERVAL).await;
             if limit != delete_bytes_max() {
                 limit = delete_bytes_max();
                 current.clear();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::clock;
 use crate::duties::Duty;
 use crate::peer::lookups;
 use crate::state::MemberState;
@@ -18,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(state: Arc<MemberState>, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = clock::next_poll(POLL_INTERVAL) => {}
             _ = stop.changed() => return,
         }
         let urls = urls_with_problems(&state);

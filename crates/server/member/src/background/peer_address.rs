@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::clock;
 use crate::config::{Address, Listen, TlsMode};
 use crate::peer::survey;
 use crate::shared::peer_url::overlap;
@@ -33,7 +34,7 @@ impl AddressCheck {
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = clock::next_poll(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
             if self.state.node_status.was_dialled() {

@@ -17,6 +17,7 @@ use mvcc::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::clock;
 use crate::duties::Duty;
 use crate::errors::Error;
 use crate::host::maintenance::Maintenance;
@@ -112,7 +113,7 @@ impl QuotaAlarm {
         loop {
             let is_exceeded = tokio::select! {
                 () = storage.exceeded.notified() => true,
-                () = tokio::time::sleep(POLL_INTERVAL) => false,
+                () = clock::next_poll(POLL_INTERVAL) => false,
                 _ = stop.changed() => return,
             };
             let is_raised = storage.alarms().contains(&own_alarm);
@@ -190,7 +191,7 @@ fn maybe_reclaim_space(maintenance: &Maintenance, is_quota_short: bool, disk: Sp
         return;
     }
     if disk > SpaceLevel::Ample {
-        maintenance.reclaim_space();
+        maintenance.reclaim_space(storage::Effort::Thorough);
     } else {
         maintenance.flush();
     }

@@ -71,7 +71,7 @@ impl QuotaCompaction {
         let Some(quota) = self.state.quota.quota_bytes else { return };
         let compacting = async {
             loop {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                clock::next_poll(POLL_INTERVAL).await;
                 let result = self.maybe_compact(quota).await;
                 self.state.duties.record(Duty::CompactHistory, &result);
             }

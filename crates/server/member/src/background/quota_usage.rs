@@ -15,6 +15,7 @@ use placement::Role;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::clock;
 use crate::duties::Duty;
 use crate::errors::Error;
 use crate::events::observation::Observation;
@@ -46,14 +47,14 @@ impl QuotaUsage {
         let scans = async {
             loop {
                 self.scan_new_prefixes().await;
-                tokio::time::sleep(INTERVAL).await;
+                clock::next_poll(INTERVAL).await;
             }
         };
         let exchanges = async {
             loop {
                 let exchanged = self.exchange().await;
                 self.state.duties.record(Duty::ReportQuotas, &exchanged);
-                tokio::time::sleep(INTERVAL).await;
+                clock::next_poll(INTERVAL).await;
             }
         };
         tokio::select! {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
-use crate::clock::unix_ms;
+use crate::clock::{self, unix_ms};
 use crate::duties::Duty;
 use crate::events::{entry, warning};
 use crate::request::health::{Health, HealthRequest, UndamagedReplica};
@@ -27,7 +27,7 @@ use crate::request::{Peers, RequestPath, TopologyEditor};
 use crate::shared::damage::{RECOVER, SetAside, describe};
 use crate::state::MemberState;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the health of the other members is requested during a repair.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two scrubs that search for damage.
@@ -83,7 +83,7 @@ impl Repair {
         let mut searched = None;
         loop {
             let Some(found) = stores.engine().damage().map(|fault| fault.finding()) else {
-                sleep(POLL_INTERVAL).await;
+                clock::next_poll(POLL_INTERVAL).await;
                 continue;
             };
             error!(damage = found, "found damaged data");

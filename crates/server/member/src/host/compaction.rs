@@ -13,8 +13,10 @@ use crate::host::throttle::Worker;
 
 /// Niceness of the thread.
 const NICENESS: i32 = 5;
-/// An idle thread checks for work this often; a check costs microseconds.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Flushes and requests wake the thread, but scans and free disk space can also make work due. It checks for that at
+/// intervals that double between these bounds while it finds none.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The pause after damage was met, which a scrub must locate before compactions can avoid it.
 const DAMAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two routine searches for garbage.
@@ -31,13 +33,17 @@ pub(crate) fn run(maintenance: &Arc<Maintenance>, engine: &Arc<LsmEngine>) -> Re
         tracing::debug!(%error, "compaction runs at normal priority");
     }
     let mut reclaimer = Reclaimer { maintenance, engine, running: None, requested: 0, ended_at: Instant::now() };
+    let mut interval = POLL_INTERVAL_MIN;
     while !maintenance.is_stopped() {
         match step(&mut reclaimer) {
-            Ok(true) => {}
-            Ok(false) => std::thread::sleep(POLL_INTERVAL),
+            Ok(true) => interval = POLL_INTERVAL_MIN,
+            Ok(false) => {
+                let is_woken = maintenance.wait_for_compaction(interval);
+                interval = if is_woken { POLL_INTERVAL_MIN } else { POLL_INTERVAL_MAX.min(2 * interval) };
+            }
             Err(fault) if engine.is_damage(&fault) => {
                 maintenance.scrubs.suspect();
-                std::thread::sleep(DAMAGE_PAUSE);
+                maintenance.pause(DAMAGE_PAUSE);
             }
             Err(fault) => return Err(fault),
         }
@@ -77,10 +83,12 @@ impl Reclaimer<'_> {
     /// Returns whether there may be more to do. A reclamation also ends if the disk is too full for it: nobody should
     /// wait for that, and the next routine one tries again.
     fn step(&mut self) -> Result<bool, Fault> {
-        let (requested, done) = self.maintenance.reclamations();
-        let effort = if requested > done && self.requested == done {
+        let done = self.maintenance.reclaimed_to();
+        let effort = if self.requested == done
+            && let Some((requested, effort)) = self.maintenance.take_reclamation()
+        {
             self.requested = requested;
-            Some(Effort::Thorough)
+            Some(effort)
         } else if self.running.is_some() {
             None
         } else if self.ended_at.elapsed() >= RECLAMATION_INTERVAL {

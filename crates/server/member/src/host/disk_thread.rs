@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use base::Fault;
 use storage::{DataDir, DirWatch, FreeSpace, LsmEngine, ReserveFile};
-use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::host::log::Log;
 use crate::host::log_care::LogCare;
+use crate::host::maintenance::Maintenance;
 use crate::host::usage::UsageMeter;
 use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, space_level};
 
@@ -63,16 +63,14 @@ impl DiskThread {
         mut self,
         mut usage: UsageMeter,
         mut log: LogCare,
-        stop: &watch::Receiver<bool>,
+        maintenance: &Maintenance,
     ) -> Result<(), Fault> {
-        while !*stop.borrow() {
+        while !maintenance.is_stopped() {
             self.dir_watch.verify()?;
             let until = Instant::now() + self.check_space()?;
             log.poll()?;
             usage.poll(&self.log_path);
-            while !*stop.borrow() && Instant::now() < until {
-                std::thread::sleep(FAST_POLL_INTERVAL);
-            }
+            maintenance.pause(until.saturating_duration_since(Instant::now()));
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ use base::{Fault, GroupId, Index, Revision};
 use mvcc::Space;
 use node::Event;
 use parking_lot::{Condvar, Mutex};
-use storage::Pressure;
 use storage::disk::is_full;
+use storage::{Effort, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -32,10 +32,13 @@ const SWEPT_ROW_BYTES: u64 = 64;
 #[derive(Debug, Default)]
 struct Requests {
     is_woken: bool,
+    /// There may be work for the compaction thread.
+    has_compaction: bool,
     stop: bool,
     floor: Revision,
-    /// Thorough reclamations requested so far.
+    /// The reclamations requested so far, and the highest effort among those that have not begun.
     reclamations: u64,
+    effort: Option<Effort>,
     /// What the running one of those has yet to read.
     reclamation_bytes_left: u64,
     /// The retired groups whose keys the engine is to discard, and whether it has done so.
@@ -50,7 +53,10 @@ struct Requests {
 #[derive(Debug)]
 pub struct Maintenance {
     requests: Mutex<Requests>,
+    /// These wake the maintenance thread, the compaction thread, and the threads that wait only for the stop.
     changed: Condvar,
+    compaction_due: Condvar,
+    stopped: Condvar,
     swept: watch::Sender<Revision>,
     /// Requests for a reclamation that are done; one reclamation may serve several.
     reclaimed: watch::Sender<u64>,
@@ -68,6 +74,8 @@ impl Maintenance {
         Arc::new(Self {
             requests: Mutex::default(),
             changed: Condvar::new(),
+            compaction_due: Condvar::new(),
+            stopped: Condvar::new(),
             swept: watch::Sender::new(Revision(-1)),
             reclaimed: watch::Sender::new(0),
             sizes: Arc::default(),
@@ -111,10 +119,30 @@ impl Maintenance {
         requests.stop || requests.is_short_of_space || is_awaited
     }
 
-    /// Stops the maintenance, compaction and scrub threads.
+    /// Stops the maintenance, compaction, scrub and disk threads.
     pub fn stop(&self) {
         self.requests.lock().stop = true;
         self.changed.notify_one();
+        self.compaction_due.notify_one();
+        self.stopped.notify_all();
+        self.scrubs.wake();
+    }
+
+    /// Sleeps, unless the threads must stop.
+    pub(super) fn pause(&self, time: Duration) {
+        self.stopped.wait_while_for(&mut self.requests.lock(), |requests| !requests.stop, time);
+    }
+
+    fn wake_compaction(&self) {
+        self.requests.lock().has_compaction = true;
+        self.compaction_due.notify_one();
+    }
+
+    /// Waits until the compaction thread may have work. Returns false after the timeout.
+    pub(super) fn wait_for_compaction(&self, timeout: Duration) -> bool {
+        let mut requests = self.requests.lock();
+        self.compaction_due.wait_while_for(&mut requests, |it| !it.has_compaction && !it.stop, timeout);
+        std::mem::take(&mut requests.has_compaction)
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -132,17 +160,25 @@ impl Maintenance {
         *self.swept.borrow()
     }
 
-    /// Requests that the space of deleted and replaced rows is freed, even where that takes much writing. Returns a
-    /// number for [`Self::space_reclaimed`].
-    pub fn reclaim_space(&self) -> u64 {
+    /// Requests that the space of deleted and replaced rows is freed. Returns a number for [`Self::space_reclaimed`].
+    pub fn reclaim_space(&self, effort: Effort) -> u64 {
         let mut requests = self.requests.lock();
         requests.reclamations += 1;
+        requests.effort = requests.effort.max(Some(effort));
+        requests.has_compaction = true;
+        self.compaction_due.notify_one();
         requests.reclamations
     }
 
-    /// How many reclamations were requested, and how many of those are done.
-    pub(super) fn reclamations(&self) -> (u64, u64) {
-        (self.requests.lock().reclamations, *self.reclaimed.borrow())
+    /// Takes the requests for a reclamation that have not begun: the number of the last one, and their highest effort.
+    pub(super) fn take_reclamation(&self) -> Option<(u64, Effort)> {
+        let mut requests = self.requests.lock();
+        requests.effort.take().map(|effort| (requests.reclamations, effort))
+    }
+
+    /// The number of the last request for a reclamation that is done.
+    pub(super) fn reclaimed_to(&self) -> u64 {
+        *self.reclaimed.borrow()
     }
 
     /// An estimate of the bytes that a requested reclamation has yet to read; zero if none is running.
@@ -185,14 +221,14 @@ impl Maintenance {
         drop(self.reclaimed.subscribe().wait_for(|done| *done >= requested).await);
     }
 
-    /// Waits for a wake-up or for [`POLL_INTERVAL`]; returns false if the thread must stop.
-    fn wait(&self) -> bool {
+    /// Waits for a wake-up or for [`POLL_INTERVAL`]. Returns whether it was woken, or `None` if the thread must stop.
+    fn wait(&self) -> Option<bool> {
         let mut requests = self.requests.lock();
         if !requests.is_woken && !requests.stop {
             self.changed.wait_for(&mut requests, POLL_INTERVAL);
         }
-        requests.is_woken = false;
-        !requests.stop
+        let is_woken = std::mem::take(&mut requests.is_woken);
+        (!requests.stop).then_some(is_woken)
     }
 }
 
@@ -208,13 +244,16 @@ pub(crate) fn run(
     // Measure before the first write, so that the quota holds for it, too.
     measure(maintenance, stores);
     metrics.disks.measure(paths);
-    while maintenance.wait() {
+    while let Some(is_woken) = maintenance.wait() {
         let everything = std::mem::take(&mut maintenance.requests.lock().flush);
         let begun = Instant::now();
         if everything {
             ignore_disk_full(engine.flush_all())?;
         }
         ignore_disk_full(engine.flush_sealed())?;
+        if is_woken {
+            maintenance.wake_compaction();
+        }
         metrics.disks.waited(begun.elapsed(), SLOW_FLUSH, || engine.root().display().to_string());
         // Under the lock, so that the checkpoint of a deleted replica cannot reach the node after its successor.
         maintenance.sweep_lock.with_excluded(|excluded| {
@@ -326,6 +365,7 @@ fn sweep_one(
         drop(view);
         if state.is_retired() && !piece.done && !maintenance.is_discarded(group) {
             // The sweep deletes only what the engine leaves.
+            maintenance.wake_compaction();
             return Ok(Some(state.compacted));
         }
         let rows = piece.batch.rows.len();
@@ -341,6 +381,7 @@ fn sweep_one(
             return Ok(None);
         }
         ignore_disk_full(engine.flush_sealed())?;
+        maintenance.wake_compaction();
         if engine.write_stall() == Pressure::Full {
             // The sweep continues when disk space is available.
             return Ok(None);

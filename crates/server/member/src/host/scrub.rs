@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId};
 use mvcc::Space;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use storage::WalReader;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -23,7 +23,8 @@ use crate::host::throttle::Worker;
 use crate::store::Stores;
 use crate::timers::{Timers, Times};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the thread sleeps at a time if periodic scrubs are off.
+const WAIT_MAX: Duration = Duration::from_hours(24);
 /// The first scrub begins between half of this and this long after the start, unless it is due earlier: the member may
 /// have been down for long, and members that start together should not scrub together.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(3600);
@@ -58,12 +59,16 @@ pub struct Scrubs {
     bytes_left: AtomicU64,
     verifications: Mutex<Verifications>,
     is_suspected: AtomicBool,
+    is_woken: Mutex<bool>,
+    woken: Condvar,
 }
 
 impl Scrubs {
     /// Runs a scrub that begins after this call, at full speed.
     pub async fn run(&self) -> Result<Scrubbed, Fault> {
-        let (mut done, number) = (self.done.subscribe(), self.requested.fetch_add(1, Ordering::Relaxed) + 1);
+        let mut done = self.done.subscribe();
+        let number = self.requested.fetch_add(1, Ordering::Relaxed) + 1;
+        self.wake();
         let result = done.wait_for(|(served, _)| *served >= number).await.ok().and_then(|done| done.1.clone());
         result.expect("the sender lives as long as `self`, and serves a request with a result")
     }
@@ -76,6 +81,18 @@ impl Scrubs {
     /// Requests a verification of the files of one replica, at full speed.
     pub(crate) fn verify(&self, group: GroupId) {
         self.verifications.lock().wanted.insert(group);
+        self.wake();
+    }
+
+    pub(super) fn wake(&self) {
+        *self.is_woken.lock() = true;
+        self.woken.notify_one();
+    }
+
+    fn wait(&self, timeout: Duration) {
+        let mut is_woken = self.is_woken.lock();
+        self.woken.wait_while_for(&mut is_woken, |is_woken| !*is_woken, timeout);
+        *is_woken = false;
     }
 
     /// How long ago the last complete verification of a replica began.
@@ -113,7 +130,7 @@ impl ScrubThread {
             self.verify_wanted();
             let requested = scrubs.requested.load(Ordering::Relaxed);
             if requested == served && due.is_none_or(|due| self.timers.now() < due) {
-                std::thread::sleep(POLL_INTERVAL);
+                scrubs.wait(due.map_or(WAIT_MAX, |due| due.since(self.timers.now())));
                 continue;
             }
             let begun = self.timers.now();

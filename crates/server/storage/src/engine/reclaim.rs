@@ -71,14 +71,14 @@ impl Store {
     pub(super) fn begin_reclamation(self: &Arc<Self>, effort: Effort) -> Result<Reclamation, Fault> {
         let horizon = self.published();
         if !self.is_level0_full() {
-            if effort == Effort::Thorough || self.has_buffered_garbage() {
+            if effort > Effort::Routine || self.has_buffered_garbage() {
                 match self.flush_deletions(effort) {
-                    Err(fault) if !is_full(&fault) || effort == Effort::Thorough => return Err(fault),
+                    Err(fault) if !is_full(&fault) || effort > Effort::Routine => return Err(fault),
                     // The garbage that is in the tables already may make space for the flush.
                     Ok(_) | Err(_) => {}
                 }
             }
-        } else if effort == Effort::Thorough && self.has_space_for_remaining_rows()? {
+        } else if effort > Effort::Routine && self.has_space_for_remaining_rows()? {
             // Attempts that fail for lack of disk space must not use up the last runs of level 0.
             self.seal();
             let _one = self.flusher.lock();
@@ -90,7 +90,7 @@ impl Store {
     /// Flushes the write buffers. If the disk is too full for a flush that would free space, requests what it needs.
     fn flush_deletions(&self, effort: Effort) -> Result<bool, Fault> {
         // Repeated attempts must not add a buffer each, or writes would stall, the compaction of history among them.
-        if effort == Effort::Thorough || !self.waits_for_space() {
+        if effort > Effort::Routine || !self.waits_for_space() {
             self.seal();
         }
         let flushed = self.flush();

@@ -23,11 +23,13 @@ const DELETED_PER_LIVE: u64 = 4;
 const END: &[u8] = b"\xff\xff";
 
 /// How much writing the disk space is worth.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Effort {
     /// Only where at least a quarter is garbage, or where scans would read a deleted range.
     Routine,
-    /// Nearly all garbage, because an operator asks for it or the disk is nearly full.
+    /// Wherever the writing is in proportion to the garbage, including what is still in the write buffers.
+    Proportionate,
+    /// The same, and all of a small tree, because an operator requests it or the disk is nearly full.
     Thorough,
 }
 
