@@ -50,15 +50,6 @@ impl FromPyObject<'_, '_> for Seconds {
 impl Selection {
     pub(crate) fn into_scan(self) -> PyResult<Scan> {
         let Self(Data(start), end, limit, is_reverse, after) = self;
-        if let (None, Some(Data(last))) = (&end, &after)
-            && !last.is_empty()
-            && !last.starts_with(&start)
-        {
-            let (last, prefix) = (last.escape_ascii(), start.escape_ascii());
-            return Err(PyValueError::new_err(format!(
-                "after must be a whole key, but {last} does not begin with {prefix}"
-            )));
-        }
         let mut scan = match end {
             Some(Data(end)) => Scan::range(start, end),
             None => Scan::prefix(start),
@@ -71,10 +62,10 @@ impl Selection {
         if is_reverse {
             scan = scan.reverse();
         }
-        Ok(match after {
-            Some(Data(last)) if !last.is_empty() => scan.after(last),
-            _ => scan,
-        })
+        match after {
+            Some(Data(last)) => scan.after(last).map_err(|error| PyValueError::new_err(error.message().to_owned())),
+            None => Ok(scan),
+        }
     }
 }
 

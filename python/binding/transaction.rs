@@ -167,8 +167,8 @@ impl Transaction {
         replaces: bool,
     ) -> PyResult<String> {
         let id = id.unwrap_or_else(additions::new_id);
-        let addition = Addition::new(payload.0).id(&id).delay(delay.0).key(key);
-        let addition = if replaces { addition.replace() } else { addition };
+        let addition = Addition::new(payload.0).delay(delay.0).key(key);
+        let addition = if replaces { addition.replace(&id) } else { addition.id(&id) };
         let queue = self.runtime.client.opened_queue(queue);
         self.write(move |tx| drop(queue.add_in(tx, addition)))?;
         Ok(id)

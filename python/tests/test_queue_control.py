@@ -81,6 +81,9 @@ def test_a_cancellation_commits_with_its_transaction_and_frees_the_id(db: Client
     task = queue.add(db, "first", id="reminder", delay=600)
     with pytest.raises(ValueError, match="aborted"):
         db.transact(cancel_and_abort)
+    with pytest.raises(sinew.Error, match="cancel its ID"):
+        queue.cancel(db, "cancel/reminder")
+    queue.cancel(db, "cancel/missing")
     assert task.status().state == "delayed"
     queue.cancel(db, "reminder")
     queue.cancel(db, "missing")

@@ -111,7 +111,10 @@ fn a_test_drains_a_queue_in_which_one_key_has_a_long_line() {
         for (key, value) in [("a/1", "1"), ("a/2", "2")] {
             db.put(key, value).await.expect("a put");
         }
-        let rest = db.scan(Scan::prefix("a/").after("a/1")).await.expect("a list");
+        assert_eq!(kind(Scan::prefix("a/").after("1")), Some(ErrorKind::Invalid));
+        let rest = db.scan(Scan::prefix("a/").after("a/1").expect("a whole key")).await.expect("a list");
         assert_eq!(Vec::from_iter(rest.into_iter().map(|pair| pair.value)), ["2"]);
+        let rest = db.scan(Scan::prefix("a/").after("a/2").expect("a whole key").reverse()).await.expect("a list");
+        assert_eq!(Vec::from_iter(rest.into_iter().map(|pair| pair.value)), ["1"]);
     });
 }

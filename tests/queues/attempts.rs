@@ -13,7 +13,7 @@ use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
 use crate::support::cluster::Cluster;
 use crate::support::contention::wait_for_count;
 use crate::support::files::{file, path};
-use crate::support::jobs::{MODES, done, job, refused, start};
+use crate::support::jobs::{GATED, MODES, done, job, refused, start, wait_for_key};
 use crate::support::queues::{Queue, queue};
 use crate::support::scenario::{eventually, run};
 
@@ -33,6 +33,8 @@ fn workers_that_cannot_run_or_are_stopped_use_up_no_attempt() {
             check_broken(&cluster),
             check_idle_process_exits(&cluster),
             check_killed_while_draining(&cluster),
+            check_direct_killed_while_draining(&cluster),
+            check_conflict(&cluster),
             check_stopped_jobs(&cluster)
         );
     });
@@ -42,6 +44,7 @@ async fn check_broken(cluster: &Cluster) {
     let mail = with_tasks(cluster, "broken", pb::QueueSettings { tries: 1, ..Default::default() }, 3).await;
     let worker = start(queue(cluster, "work broken -- true").env("TMPDIR", "/dev/null/missing")).ended().await;
     assert!(worker.status.code() == Some(1) && worker.output.contains("cannot create"), "{}", worker.output);
+    queue(cluster, "work broken -- echo {target}").fails(2, "have no {target}");
     mail.reaches([3, 0, 0, 0]).await;
 }
 
@@ -68,6 +71,32 @@ async fn check_killed_while_draining(cluster: &Cluster) {
     worker.kill();
     mail.reaches([1, 0, 0, 0]).await;
     assert_eq!(mail.task("0").await.expect("a task").failures, 0);
+}
+
+async fn check_direct_killed_while_draining(cluster: &Cluster) {
+    done(cluster, &["submit", "killed", "-f", path(&file("1\n"))]);
+    let work = |script| start(job(cluster, &["work", "killed", "--direct", "--ttl=2s", "--", "sh", "-c", script]));
+    let mut worker = work("echo started >&2; sleep 600");
+    worker.prints("started").await;
+    worker.signal(Signal::TERM);
+    wait_for_key(&cluster.client(0), "sinew-jobs/", "is_draining").await;
+    worker.kill();
+    assert!(work("echo $SINEW_TRY").ended().await.status.success());
+    assert_eq!(done(cluster, &["result", "killed"]).trim(), "1");
+}
+
+async fn check_conflict(cluster: &Cluster) {
+    let client = cluster.client(0);
+    client.put("contended/key", "old").await.expect("a put");
+    done(cluster, &["submit", "contended", "--from-keys", "contended/"]);
+    let gate = file("");
+    let worker = start(job(cluster, &["work", "contended", "--update", "--", "sh", "-c", GATED, path(&gate)]));
+    worker.prints("started").await;
+    client.put("contended/key", "new").await.expect("a put");
+    drop(gate);
+    assert!(worker.ended().await.status.success());
+    let status = done(cluster, &["status", "contended"]);
+    assert!(status.contains("0 times after an error") && status.contains("1 times after a conflict"), "{status}");
 }
 
 async fn check_stopped_jobs(cluster: &Cluster) {
@@ -141,6 +170,9 @@ fn a_worker_and_a_snapshot_end_when_the_password_changes() {
         let old_token = sign_in(client.channel(), "ann").await.expect("a token");
         let mut old = mail.try_worker(Vec::new(), Some(&old_token)).await.expect("a stream");
         let held = old.take().await;
+        let gate = file("");
+        let command = start(queue(&cluster, "--user=ann:ann work mail -- sh -c").args([GATED, path(&gate)]));
+        command.prints("started").await;
 
         let root = sign_in(client.channel(), "root").await.expect("a token");
         let mut snapshot =
@@ -159,6 +191,7 @@ fn a_worker_and_a_snapshot_end_when_the_password_changes() {
         assert_eq!(refusal.message(), DENIED);
         let token = sign_in_with(client.channel(), "ann", "new".to_owned()).await.expect("a token");
         let mut new = mail.try_worker(Vec::new(), Some(&token)).await.expect("a stream");
+        drop(gate);
         old.send(work_request::Is::Ready(pb::Ready { more: 1 }));
         assert!(old.error().await.message().contains("authenticate again"));
         let mut tasks = Vec::new();
@@ -166,6 +199,8 @@ fn a_worker_and_a_snapshot_end_when_the_password_changes() {
             tasks.push(new.take().await);
         }
         assert!(tasks.iter().any(|task| task.id == held.id && task.tries == 0), "{tasks:?}");
+        let ended = command.ended().await;
+        assert!(ended.status.code() == Some(1) && ended.output.contains("authentication failed"), "{}", ended.output);
     });
 }
 
@@ -177,7 +212,7 @@ mod slow {
     fn runs_outlast_a_lost_connection_but_not_a_frozen_worker() {
         run(async {
             let cluster = Cluster::start(1).await;
-            tokio::join!(check_return(&cluster), check_frozen(&cluster));
+            tokio::join!(check_return(&cluster), check_takeover(&cluster), check_frozen(&cluster));
         });
     }
 
@@ -186,6 +221,20 @@ mod slow {
         let task = mail.worker(Vec::new()).await.take().await;
         sleep(Duration::from_secs(8)).await;
         assert!(mail.worker(Vec::from_iter(task.run)).await.commit(&task, "", Vec::new()).await);
+    }
+
+    async fn check_takeover(cluster: &Cluster) {
+        let mail = with_tasks(cluster, "shared", pb::QueueSettings::default(), 3).await;
+        let mut cut_off = mail.worker(Vec::new()).await;
+        let held = [cut_off.take().await, cut_off.take().await, cut_off.take().await];
+        let mut idle = mail.worker(Vec::new()).await;
+        drop(cut_off);
+        let taken = idle.take().await;
+        let kept: Vec<_> = held.iter().filter(|task| task.id != taken.id).collect();
+        let mut returned = mail.worker(kept.iter().filter_map(|task| task.run).collect()).await;
+        for task in kept {
+            assert!(returned.commit(task, "", Vec::new()).await, "{task:?}");
+        }
     }
 
     async fn check_frozen(cluster: &Cluster) {

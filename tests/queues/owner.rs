@@ -4,6 +4,8 @@ use serde_json::Value;
 
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
+use crate::support::files::{file, path};
+use crate::support::jobs::{GATED, start};
 use crate::support::metrics::metrics;
 use crate::support::queues::queue;
 use crate::support::scenario::{eventually, run};
@@ -64,12 +66,36 @@ fn a_failing_queue_does_not_look_healthy() {
         assert_eq!(scraped.values("sinew_queue_retrying_tasks", "mail"), [2.0]);
         assert_eq!(scraped.values("sinew_queue_workers", "mail").len(), 1);
 
+        queue(&cluster, "cancel mail --all=false").fails(2, "no task is selected");
+        queue(&cluster, "retry mail --failed=false").fails(2, "no task is selected");
         assert_eq!(queue(&cluster, "cancel mail --all").succeeds(), "mail: 4 now cancelled\n");
         eventually("no finding", || async {
             let report = sinew(&cluster, "status").succeeds();
             if report.contains("Trouble         none") { Ok(()) } else { Err(report) }
         })
         .await;
+    });
+}
+
+#[test]
+fn a_follower_counts_its_runs_and_cancels_a_waiting_replacement() {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let follower = (cluster.leader().await + 1) % 3;
+        let endpoint = &cluster.endpoints()[follower];
+        queue(&cluster, "create sync").succeeds();
+        queue(&cluster, "add sync old --id vm").succeeds();
+        let gate = file("");
+        let work = ["--endpoints", endpoint, "queue", "work", "sync", "--until-empty", "--", "sh", "-c", GATED];
+        let worker = start(Cli::new(work).arg(path(&gate)));
+        worker.prints("started").await;
+        queue(&cluster, "add sync new --id vm --replace").succeeds();
+        assert_eq!(queue(&cluster, "cancel sync --all").succeeds(), "sync: 1 now cancelled\n");
+        drop(gate);
+        assert!(worker.ended().await.status.success());
+        assert_eq!(queue(&cluster, "result sync vm").succeeds(), "old");
+        let scraped = metrics(&cluster, follower).await;
+        assert_eq!(scraped.values("sinew_queue_runs_total", r#"queue="sync",outcome="committed""#), [1.0]);
     });
 }
 
@@ -87,6 +113,7 @@ fn commands_defer_replace_limit_and_schedule() {
 
         queue(&cluster, "add sync new --id vm --replace").succeeds();
         assert!(queue(&cluster, "create sync --limit 0").succeeds().ends_with("lanes 1\n"));
+        queue(&cluster, "retry sync vm").succeeds();
         drain(&cluster, "sync", "cat");
         assert_eq!(queue(&cluster, "result sync vm").succeeds(), "new");
 
@@ -107,7 +134,8 @@ fn commands_defer_replace_limit_and_schedule() {
         let list = |flags: &str| sinew(&cluster, &format!("get k/ --prefix --print-value-only {flags}")).succeeds();
         assert_eq!(list("--after k/a --limit 1"), "k/b\n");
         assert_eq!(list("--after k/c --order DESCEND"), "k/b\nk/a\n");
-        assert_eq!(list("--after z") + &list("--after a --order DESCEND"), "");
+        assert_eq!(list("--after k/z") + &list("--after k/ --order DESCEND"), "");
+        sinew(&cluster, "get k/ --prefix --after a").fails(2, "whole key");
     });
 }
 

@@ -8,6 +8,8 @@ use crate::support::scenario::{SCENARIO_TIMEOUT, eventually};
 
 /// A flag of `work` for each way to get tasks: from the server, which this one leaves as it is, and by transactions.
 pub(crate) const MODES: [&str; 2] = ["--result-bytes=65536", "--direct"];
+/// A script that prints `started`, and returns its input once the file that is its argument is deleted.
+pub(crate) const GATED: &str = r#"echo started >&2; while [ -e "$0" ]; do sleep 0.05; done; cat"#;
 
 /// `sinew job WORDS` at a cluster.
 pub(crate) fn job(cluster: &Cluster, words: &[&str]) -> Cli {

@@ -39,7 +39,7 @@ mod slow {
             // A member of 0.6 would ignore these, so none may seem to succeed.
             assert!(db.queue("mail", QueueSettings::default().limit(1)).await.is_err());
             assert!(queue.add(Addition::new("").key("a")).await.is_err());
-            assert!(queue.add(Addition::new("").id("a").replace()).await.is_err());
+            assert!(queue.add(Addition::new("").replace("a")).await.is_err());
             let (is_upgraded, added) = (Cell::new(false), Cell::new(0));
 
             let produce = async {

@@ -117,9 +117,9 @@ impl Addition {
         Self { key: key.into(), ..self }
     }
 
-    /// Takes the place of the task with the same ID, in any state. If that is running, it happens after the run.
-    pub fn replace(self) -> Self {
-        Self { replaces: true, ..self }
+    /// Sets the ID, and takes the place of any task that has it. If that is running, it happens after the run.
+    pub fn replace(self, id: impl Into<String>) -> Self {
+        Self { replaces: true, ..self.id(id) }
     }
 
     pub(crate) fn into_message(self, queue: &str) -> pb::TaskAddition {

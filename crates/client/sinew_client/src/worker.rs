@@ -18,7 +18,6 @@ use crate::job::Job;
 use crate::options::Consistency;
 use crate::queue_options::milliseconds;
 use crate::raw::requests::{owned, read_key};
-use crate::raw::server_error::ServerError;
 use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Stopper, Tally};
 use crate::raw::{AttemptError, Boxed, CallError};
 use crate::transaction::{Transaction, Writer};
@@ -307,9 +306,6 @@ impl Runner for Handlers {
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Error> {
-        if !cause.is_transient() && cause.server_error() != Some(ServerError::StaleToken) {
-            return Err(cause.into());
-        }
         tracing::warn!(%cause, "a worker cannot connect; retrying");
         Ok(())
     }

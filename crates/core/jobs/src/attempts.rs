@@ -104,8 +104,10 @@ pub fn after(
         End::Done(..) => return (State::Committed, past.clone()),
         End::Released => return (ready, past.clone()),
         End::Deferred(delay_ms) if job.is_queue() => {
-            let past = TaskHistory { was_lost: false, conflicting_since_ms: 0, ..past.clone() };
-            return (State::Delayed { until_ms: now_ms.saturating_add(*delay_ms) }, past);
+            let until_ms = now_ms.saturating_add(*delay_ms);
+            let deferred_until_ms = if layout == Layout::Version7 { until_ms } else { 0 };
+            let past = TaskHistory { was_lost: false, conflicting_since_ms: 0, deferred_until_ms, ..past.clone() };
+            return (State::Delayed { until_ms }, past);
         }
         End::Deferred(_) => failed("only the task of a queue can be deferred"),
         End::Interrupted if may_repeat && !planted(Defect::InterruptionUsesAttempt) => return (ready, past.clone()),
@@ -150,7 +152,15 @@ impl TaskHistory {
     /// The history after an operator's retry, which restores all attempts.
     #[must_use]
     pub fn retried(&self) -> Self {
-        Self { errors: 0, losses: 0, was_lost: false, conflicting_since_ms: 0, frees_id: false, ..self.clone() }
+        Self {
+            errors: 0,
+            losses: 0,
+            was_lost: false,
+            conflicting_since_ms: 0,
+            deferred_until_ms: 0,
+            frees_id: false,
+            ..self.clone()
+        }
     }
 
     /// Truncates the error to the size that is stored.

@@ -28,6 +28,8 @@ pub struct Counts {
     pub repeated_after_error: u64,
     /// Runs that were retried because their worker was lost.
     pub repeated_after_loss: u64,
+    /// Runs that were repeated because a key that they had read was changed.
+    pub repeated_after_conflict: u64,
 }
 
 impl Counts {
@@ -74,6 +76,7 @@ impl Counts {
         match reason {
             Repeated::AfterError => &mut self.repeated_after_error,
             Repeated::AfterLoss => &mut self.repeated_after_loss,
+            Repeated::AfterConflict => &mut self.repeated_after_conflict,
         }
     }
 }

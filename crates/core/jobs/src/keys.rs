@@ -11,7 +11,7 @@
 //! sinew-jobs/LANE/J/load      how many tasks are loaded        sinew-jobs/LANE/J/open    tasks may be claimed
 //! sinew-jobs/LANE/J/t/I       task I as submitted              sinew-jobs/LANE/J/k/N     slot N of the job's limit
 //! sinew-jobs/LANE/J/q/P/I  b/KEY/P/I  w/MS/I  r/I  c/I  f/I  x/I   its state, see [`State`]
-//! sinew-jobs/LANE/J/e/I/TOKEN  l/I/TOKEN                           a run that was repeated, see [`Repeated`]
+//! sinew-jobs/LANE/J/e/I/TOKEN  l/I/TOKEN  v/I/TOKEN                a run that was repeated, see [`Repeated`]
 //! sinew-jobs/LANE/~/s/ID      session of a worker              sinew-jobs/LANE/~/k/KEY/N slot N of KEY
 //! ```
 
@@ -148,16 +148,19 @@ pub enum Repeated {
     AfterError,
     /// `l/I/TOKEN`: its worker was lost.
     AfterLoss,
+    /// `v/I/TOKEN`: it conflicted, and used up no attempt. That needs cluster version 7.
+    AfterConflict,
 }
 
 impl Repeated {
-    /// Both of them.
-    pub const ALL: [Self; 2] = [Self::AfterError, Self::AfterLoss];
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::AfterError, Self::AfterLoss, Self::AfterConflict];
 
     fn letter(self) -> char {
         match self {
             Self::AfterError => 'e',
             Self::AfterLoss => 'l',
+            Self::AfterConflict => 'v',
         }
     }
 }

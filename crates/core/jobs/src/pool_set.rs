@@ -169,6 +169,13 @@ impl PoolSet {
         self.pools.iter_mut().for_each(WorkerPool::close);
     }
 
+    /// See [`WorkerPool::mark_draining`].
+    pub fn mark_draining(&mut self) {
+        for pool in &mut self.pools {
+            pool.mark_draining();
+        }
+    }
+
     /// See [`WorkerPool::dismiss`].
     pub fn dismiss(&mut self) {
         self.idle = 0;

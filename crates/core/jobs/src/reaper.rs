@@ -365,8 +365,8 @@ fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prn
         if !is_lost && now_ms.saturating_sub(run.holder.since_ms) < timeout_ms {
             return None;
         }
-        let (to, past) =
-            attempts::after(&record.job, scanned.layout, &run.holder.past, &End::Lost, now_ms, prng.next_u64());
+        let end = if is_lost && run.holder.is_draining { End::Interrupted } else { End::Lost };
+        let (to, past) = attempts::after(&record.job, scanned.layout, &run.holder.past, &end, now_ms, prng.next_u64());
         Some(match is_lost {
             true => task::take_back(&scanned.lane, run, &to, &past),
             false => {

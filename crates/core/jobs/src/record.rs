@@ -250,6 +250,9 @@ pub struct TaskHistory {
     /// Since when all its runs have ended that way, or 0.
     #[serde(skip_serializing_if = "is_usual")]
     pub conflicting_since_ms: u64,
+    /// The time until which a run has last deferred it, or 0. A replacement is not due earlier.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub deferred_until_ms: u64,
     /// The error of the last run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
@@ -329,6 +332,9 @@ pub struct Holder {
     /// The token of a run that began in a shared claim. That of any other is the create revision of its key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<i64>,
+    /// Its worker is stopping, and has no member that knows it. This needs version 7.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub is_draining: bool,
     /// The slots that it holds.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub slots: Slots,

@@ -18,7 +18,7 @@ const FAILURES_MAX: usize = 8;
 const PAUSE_MS: RangeInclusive<u64> = 50..=2000;
 /// How long a disconnected worker keeps its runs. It outlasts the restart of a proxy.
 const RECONNECT_TIMEOUT_MS: u64 = 30_000;
-/// The same if it was stopping, or if another worker could take over.
+/// The same if it was stopping, and for each run that another worker could take over.
 pub const TAKEOVER_TIMEOUT_MS: u64 = 5_000;
 
 /// The workers of a [`PoolSet`], by IDs that the host chooses.
@@ -28,6 +28,8 @@ pub struct Roster {
     /// The worker of each run, until the run has its outcome.
     runs: BTreeMap<RunId, u64>,
     orphans: BTreeMap<RunId, Orphan>,
+    /// The tasks that were taken back for idle workers, until they start or until this time.
+    offered: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -110,9 +112,16 @@ impl Roster {
     /// Gives the pools as many idle workers as may get a task now, and ends the runs of workers that have not returned.
     /// Call it before each [`PoolSet::poll`].
     pub fn update(&mut self, pools: &mut PoolSet, now_ms: u64) {
-        let idle_since_ms = self.idle_since_ms(now_ms);
-        for ((index, token), orphan) in self.orphans.extract_if(.., |_, it| it.deadline_ms(idle_since_ms) <= now_ms) {
+        self.offered.retain(|_, until_ms| *until_ms > now_ms);
+        for ((index, token), orphan) in self.orphans.extract_if(.., |_, orphan| orphan.deadline_ms() <= now_ms) {
             pools.finished(index, token, orphan.end);
+        }
+        while let Some((at_ms, (index, token))) = self.next_takeover(now_ms)
+            && at_ms <= now_ms
+        {
+            self.orphans.remove(&(index, token));
+            self.offered.insert(index, now_ms + TAKEOVER_TIMEOUT_MS);
+            pools.finished(index, token, End::Lost);
         }
         let free: usize = self.workers.values().map(|worker| worker.free(now_ms)).sum();
         pools.set_idle_workers(free);
@@ -127,10 +136,10 @@ impl Roster {
     /// When to call [`Self::update`] again if nothing happens before.
     #[must_use]
     pub fn wake_ms(&self, now_ms: u64) -> u64 {
-        let idle_since_ms = self.idle_since_ms(now_ms);
-        let deadlines = self.orphans.values().map(|orphan| orphan.deadline_ms(idle_since_ms));
+        let deadlines = self.orphans.values().map(Orphan::deadline_ms);
+        let takeover = self.next_takeover(now_ms).map(|(at_ms, _)| at_ms);
         let resumptions = self.workers.values().map(|worker| worker.resume_ms).filter(|at_ms| *at_ms > now_ms);
-        deadlines.chain(resumptions).min().unwrap_or(u64::MAX)
+        deadlines.chain(takeover).chain(self.offered.values().copied()).chain(resumptions).min().unwrap_or(u64::MAX)
     }
 
     /// The worker with the most free capacity that may get this run, which a pool has started. Without one, the
@@ -146,6 +155,7 @@ impl Roster {
     /// Gives a run to the worker that was chosen for it.
     pub fn assign(&mut self, id: u64, run: &Run, now_ms: u64) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
+        self.offered.remove(&run.index);
         worker.capacity -= 1;
         worker.resume_ms = now_ms + worker.pause_ms;
         self.resume(id, run);
@@ -217,20 +227,22 @@ impl Roster {
         Some(id)
     }
 
-    /// When the first of the workers joined that could take a task now.
-    fn idle_since_ms(&self, now_ms: u64) -> Option<u64> {
-        if self.orphans.is_empty() {
-            return None;
-        }
-        self.workers.values().filter(|worker| worker.free(now_ms) > 0).map(|worker| worker.joined_ms).min()
+    /// The next run to take back for an idle worker, and when. A worker takes one lost task at a time, so the other
+    /// runs stay with their own worker, which may yet return.
+    fn next_takeover(&self, now_ms: u64) -> Option<(u64, RunId)> {
+        let lost = self.orphans.iter().filter(|(_, orphan)| orphan.end == End::Lost);
+        let (since_ms, run) = lost.map(|(run, orphan)| (orphan.since_ms, *run)).min()?;
+        let idle = self.workers.values().filter(|worker| worker.free(now_ms) > 0 && worker.takes_suspect());
+        let mut joined_ms: Vec<_> = idle.map(|worker| worker.joined_ms).collect();
+        joined_ms.sort_unstable();
+        // Workers that were cut off together return at about the same time, so one that has just joined must wait too.
+        let joined_ms = joined_ms.get(self.offered.len())?;
+        Some((since_ms.max(*joined_ms) + TAKEOVER_TIMEOUT_MS, run))
     }
 }
 
 impl Orphan {
-    /// Workers that were cut off together return at about the same time, so one that has just joined must wait too.
-    fn deadline_ms(&self, idle_since_ms: Option<u64>) -> u64 {
-        let wanted_ms = if self.end == End::Interrupted { Some(self.since_ms) } else { idle_since_ms };
-        let takeover_ms = wanted_ms.map_or(u64::MAX, |since_ms| since_ms.max(self.since_ms) + TAKEOVER_TIMEOUT_MS);
-        takeover_ms.min(self.since_ms + RECONNECT_TIMEOUT_MS)
+    fn deadline_ms(&self) -> u64 {
+        self.since_ms + if self.end == End::Interrupted { TAKEOVER_TIMEOUT_MS } else { RECONNECT_TIMEOUT_MS }
     }
 }

@@ -483,12 +483,25 @@ pub fn put_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> T
     } else {
         success.extend(enter(lane, run.index, to, &past.at(run.token.0.unsigned_abs())));
     }
-    if matches!(to, State::Delayed { .. }) && past.queued.is_none() && past.tries() > run.holder.past.tries() {
-        let reason = if past.losses > run.holder.past.losses { Repeated::AfterLoss } else { Repeated::AfterError };
+    if matches!(to, State::Delayed { .. })
+        && past.queued.is_none()
+        && let Some(reason) = repetition(&run.holder.past, past)
+    {
         success.push(txn::put(lane.repeated(reason, run.index, run.token), Bytes::new()));
     }
     success.extend(run.next_in_line(lane));
     Txn { compares: run.is_held(lane), success, failure: Vec::new() }
+}
+
+/// Why a run is repeated, from the histories of its task before and after it.
+fn repetition(before: &TaskHistory, after: &TaskHistory) -> Option<Repeated> {
+    if after.losses > before.losses {
+        Some(Repeated::AfterLoss)
+    } else if after.errors > before.errors {
+        Some(Repeated::AfterError)
+    } else {
+        (after.conflicts > before.conflicts).then_some(Repeated::AfterConflict)
+    }
 }
 
 /// Writes the state of a task that becomes idle. In a queue, it takes the position in `past`, unless it is delayed, and

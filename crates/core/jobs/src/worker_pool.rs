@@ -437,6 +437,19 @@ impl WorkerPool {
         self.close();
     }
 
+    /// Stores with each run that its worker is stopping, so that it uses up no attempt if this pool is killed too.
+    pub fn mark_draining(&mut self) {
+        if self.layout == Layout::Version6 {
+            return;
+        }
+        for held in self.held.values_mut() {
+            held.run.holder.is_draining = true;
+        }
+        for index in self.held.keys().copied().collect::<Vec<_>>() {
+            self.push_adoption(index);
+        }
+    }
+
     /// Forgets the runs that a worker has named, but that this pool has not adopted.
     pub fn forget_unadopted(&mut self) {
         self.held.retain(|_, held| held.sessions.contains(&held.run.holder.session));

@@ -176,6 +176,9 @@ impl Additions {
             let mut changed = find_all(client, changes.map(|(_, task)| Lookup::new(&queue.record, &task.id)).collect());
             for (position, task) in &tasks {
                 let found = if task.action == Action::Add { None } else { readable(changed.next().await)? };
+                if task.action == Action::Cancel && found.is_none() {
+                    check_is_no_name(client, &queue.record, &task.id).await?;
+                }
                 let known = found.as_ref().map_or(Known::Nothing, Known::Task);
                 let step = task.step_for(known, &queue.record, client.layout(), now_ms).map_err(refused)?;
                 let is_first = firsts.remove(task.id.as_str()).is_some();
@@ -352,6 +355,15 @@ fn decode(put: &Put) -> Result<(String, Addition), Error> {
         return Err(Error::invalid(format!("this addition must have the key {}, and no lease", key.escape_ascii())));
     }
     Ok((queue, task))
+}
+
+/// Refuses the name of a task in place of its ID, which would silently cancel nothing.
+async fn check_is_no_name(client: &Client, record: &JobRecord, missing_id: &str) -> Result<(), Error> {
+    let Some(id) = missing_id.strip_prefix(&format!("{}/", record.name)) else { return Ok(()) };
+    if readable(Some(client.query(Lookup::new(record, id)).await))?.is_none() {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("{missing_id:?} is the name of a task, and nothing was written: cancel its ID, {id:?}")))
 }
 
 /// A damaged task is a permanent error, so that a pool fails only the result that names it.

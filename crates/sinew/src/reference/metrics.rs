@@ -28,7 +28,7 @@ pub(super) fn page(samples: &MetricSamples, literals: &[Literal]) -> Result<Stri
         ("All members", member),
         ("Members with TLS", rows(tls)?),
         ("Members with limits for clients", rows(limited)?),
-        ("The leader of a cluster with queues", rows(queued)?),
+        ("Members with queues; only the leader has the gauges", rows(queued)?),
         ("Members with a backup, and of a standby", rows(replicated)?),
         ("Members with several partitions", rows(partitioned)?),
         ("Members of a managed cluster", rows(managed)?),

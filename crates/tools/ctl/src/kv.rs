@@ -291,7 +291,7 @@ impl GetArgs {
             Some(last) => {
                 let all = Scan::range(key, range_end);
                 let all = if order == SortOrder::Descend { all.reverse() } else { all };
-                all.after(last.as_encoded_bytes()).bounds()
+                all.after(last.as_encoded_bytes()).map_err(|error| usage(error.message()))?.bounds()
             }
         };
         Ok(RangeRequest {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::CallError;
 use super::requests::{joined, owned, prefix_range};
 use super::spans::Span;
+use crate::{Error, ErrorKind};
 
 /// The keys of one page. A page whose response is too large is requested again with fewer.
 pub(super) const PAGE_KEYS_MAX: usize = 1000;
@@ -19,6 +20,8 @@ pub struct Scan {
     pub(super) span: Span,
     pub(super) limit: usize,
     pub(super) is_reverse: bool,
+    /// The part of the range below the key of [`Scan::after`], in case the order is reversed afterwards.
+    below: Option<Span>,
 }
 
 /// The progress of a scan.
@@ -47,18 +50,31 @@ impl Scan {
 
     /// Starts with the highest key, and descends.
     pub fn reverse(self) -> Self {
-        Self { is_reverse: true, ..self }
+        Self { span: self.below.unwrap_or(self.span), is_reverse: true, below: None, ..self }
     }
 
-    /// Continues after this key, such as the last one of a page, in the order so far: call [`Scan::reverse`] first.
-    pub fn after(self, key: impl AsRef<[u8]>) -> Self {
+    /// Continues after this key, such as the last one of a page. An empty key stands for the first page.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the key is outside the range, as one without its prefix is.
+    pub fn after(self, key: impl AsRef<[u8]>) -> Result<Self, Error> {
         let key = owned(key);
-        let span = match self.is_reverse {
-            false => self.span.after(&key),
-            true if self.span.ends_after(&key) => self.span.before(&key),
-            true => self.span,
-        };
-        Self { span, ..self }
+        if key.is_empty() {
+            return Ok(self);
+        }
+        if !self.span.contains(&key) {
+            let reason = format!(
+                "a list continues after a whole key of its range, but '{}' is outside the range that begins at '{}'",
+                key.escape_ascii(),
+                self.span.start.escape_ascii()
+            );
+            return Err(Error::new(ErrorKind::Invalid, reason));
+        }
+        let below = self.span.before(&key);
+        if self.is_reverse {
+            return Ok(Self { span: below, ..self });
+        }
+        Ok(Self { span: self.span.after(&key), below: Some(below), ..self })
     }
 
     /// The key and the range end of a request for its keys.
@@ -70,7 +86,7 @@ impl Scan {
     }
 
     pub(super) const fn of(span: Span) -> Self {
-        Self { span, limit: usize::MAX, is_reverse: false }
+        Self { span, limit: usize::MAX, is_reverse: false, below: None }
     }
 }
 

@@ -291,7 +291,8 @@ impl<S: Store> Txn<S> {
         let mut stored = Pairs::new();
         for span in gaps {
             let limit = scan.limit.saturating_add(deletes).saturating_sub(stored.len());
-            let part = Scan { span, limit, is_reverse: scan.is_reverse };
+            let part = Scan::of(span).limit(limit);
+            let part = if scan.is_reverse { part.reverse() } else { part };
             stored.extend(self.snapshot.scan(&self.store, part, Fields::All).await?);
         }
         Ok(stored)

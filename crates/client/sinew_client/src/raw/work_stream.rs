@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status, Streaming};
 
 use super::failover::Superseded;
 use super::history::Epoch;
-use super::server_error::is_superseded;
+use super::server_error::{ServerError, is_superseded};
 use super::work_outbox::Outbox;
 use super::{AttemptError, Boxed, Call, Connector, Session};
 
@@ -61,7 +61,7 @@ pub trait Runner {
     /// Handles the notice that reports wait for space in the store, for this reason.
     fn on_waiting(&mut self, reason: &str);
 
-    /// Handles a failure to connect, once for each cause in an outage.
+    /// Handles a transient failure to connect, once for each cause in an outage.
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Self::Error>;
 }
 
@@ -263,6 +263,13 @@ impl<R: Runner> Worker<R> {
                 Err(Interruption::Unreachable(cause)) => cause,
                 Err(Interruption::Failed(status)) => self.connector.explained(status),
             };
+            if !was_open
+                && !cause.is_transient()
+                && cause.server_error() != Some(ServerError::StaleToken)
+                && let AttemptError::Refused(status) = cause
+            {
+                return Ok(Exit::Refused(status));
+            }
             if !was_open && reported.insert(cause.to_string()) {
                 self.runner.on_outage(cause)?;
             }

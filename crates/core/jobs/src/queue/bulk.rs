@@ -5,7 +5,7 @@
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Op, Txn, TxnResult};
+use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
 use super::definition::Refusal;
 use super::listing::{Selection, Span};
@@ -47,6 +47,8 @@ pub struct Steps {
     change: Change,
     selection: Selection,
     tasks: Vec<IdleTask>,
+    /// The replacements that wait for the end of a run. They count as ready tasks.
+    replacements: Vec<KeyValue>,
     read_at: Revision,
     /// The horizon and the next key, or empty after the last page.
     pub next_token: Bytes,
@@ -94,6 +96,10 @@ impl Page {
                     _ => spans.push((lane.clone(), span)),
                 }
             }
+            if change == Change::Cancel && states.contains(&Selection::Ready) {
+                let prefix = lane.replacement("");
+                spans.push((lane, Span { from: prefix.clone(), end: txn::end_of(&prefix), prefix }));
+            }
         }
         let resumed = token.split_first_chunk().map(|(horizon, key)| (Revision(i64::from_be_bytes(*horizon)), key));
         let mut spans = spans.into_iter();
@@ -111,21 +117,35 @@ impl Page {
     /// Reads its tasks.
     #[must_use]
     pub fn request(&self) -> Txn {
-        txn::always(vec![Op::Range(txn::uncounted(self.span.from.clone(), self.span.end.clone(), PAGE_TASKS + 1))])
+        let range = txn::uncounted(self.span.from.clone(), self.span.end.clone(), PAGE_TASKS + 1);
+        txn::always(vec![Op::Range(RangeRequest { keys_only: self.has_replacements(), ..range })])
+    }
+
+    fn has_replacements(&self) -> bool {
+        self.span.prefix == self.lane.replacement("")
     }
 
     /// Takes the response to [`Self::request`].
     #[must_use]
     pub fn read(self, read_at: Revision, result: TxnResult) -> Steps {
+        let has_replacements = self.has_replacements();
         let Self { change, selection, lane, next_span, horizon, .. } = self;
         let horizon = horizon.unwrap_or(read_at);
         let found = txn::ranges(result).next().unwrap_or_default().kvs;
         let next_key = found.get(PAGE_TASKS).map(|kv| kv.key.clone()).or(next_span);
         let next_token = next_key.map_or_default(|key| [&horizon.0.to_be_bytes(), &key[..]].concat().into());
-        let mut tasks: Vec<_> =
-            found.iter().take(PAGE_TASKS).filter_map(|kv| IdleTask::read_queued(&lane, kv)).collect();
-        tasks.retain(|idle| idle.changed <= horizon && (selection != Selection::Retrying || idle.past.tries() > 0));
-        Steps { lane, change, selection, tasks, read_at, next_token }
+        let page = found.into_iter().take(PAGE_TASKS);
+        let mut steps =
+            Steps { lane, change, selection, tasks: Vec::new(), replacements: Vec::new(), read_at, next_token };
+        if has_replacements {
+            steps.replacements.extend(page.filter(|kv| kv.mod_revision <= horizon));
+        } else {
+            let is_selected = |idle: &IdleTask| {
+                idle.changed <= horizon && (selection != Selection::Retrying || idle.past.tries() > 0)
+            };
+            steps.tasks.extend(page.filter_map(|kv| IdleTask::read_queued(&steps.lane, &kv)).filter(is_selected));
+        }
+        steps
     }
 }
 
@@ -138,7 +158,11 @@ impl Steps {
             Change::Cancel => status::cancel(&self.lane, idle, self.read_at, cancels_ready),
             Change::Retry => status::retry(&self.lane, idle, now_ms),
         };
-        self.tasks.iter().map(part).collect()
+        let discard = |kv: &KeyValue| Txn {
+            compares: vec![txn::is_changed_at(kv.key.clone(), kv.mod_revision)],
+            ..txn::always(vec![txn::delete(kv.key.clone())])
+        };
+        self.tasks.iter().map(part).chain(self.replacements.iter().map(discard)).collect()
     }
 
     /// Makes each part small enough for a full store.

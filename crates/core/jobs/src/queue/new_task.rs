@@ -51,6 +51,11 @@ impl NewTask {
         Some(Self { added_ms, due_ms, key: past.key, payload: written(lane.payload(id))?.value })
     }
 
+    /// The same, but not due before this time.
+    pub(super) fn postponed(&self, until_ms: u64) -> Self {
+        Self { due_ms: self.due_ms.max(until_ms), ..self.clone() }
+    }
+
     pub(super) const fn state(&self) -> State {
         if self.due_ms > self.added_ms {
             State::Delayed { until_ms: self.due_ms }

@@ -99,7 +99,8 @@ impl TaskStatus {
         match (self.pending(), &self.phase) {
             _ if self.state(now_ms) == Group::Ready => None,
             (Some(replacement), _) => {
-                self.restart(&NewTask { added_ms: now_ms, due_ms: now_ms, ..replacement.clone() })
+                let new = NewTask { added_ms: now_ms, due_ms: now_ms, ..replacement.clone() };
+                Some(self.restart_after(0, &new))
             }
             (None, Phase::Idle(idle)) => Some(retry(&self.lane, idle, now_ms)),
             (None, Phase::Running(_) | Phase::Committed(_) | Phase::Expired) => None,
@@ -151,10 +152,26 @@ impl TaskStatus {
         if matches!(self.phase, Phase::Running(_)) {
             return None;
         }
+        Some(self.restart_after(self.deferred_until_ms(), new))
+    }
+
+    fn restart_after(&self, deferred_until_ms: u64, new: &NewTask) -> Txn {
+        let new = new.postponed(deferred_until_ms);
         // A task that is replaced periodically would otherwise hide why it never commits.
-        let is_unfinished = matches!(&self.phase, Phase::Idle(idle) if idle.state != State::Cancelled);
-        let error = if is_unfinished { self.past.error.clone() } else { String::new() };
-        Some(self.rewrite(self.store(new, &new.state(), &TaskHistory { error, ..new.past(&self.id) })))
+        let error = match &self.phase {
+            Phase::Idle(idle) if idle.state != State::Cancelled => idle.past.error.clone(),
+            Phase::Idle(_) | Phase::Running(_) | Phase::Committed(_) | Phase::Expired => String::new(),
+        };
+        let past = TaskHistory { error, deferred_until_ms, ..new.past(&self.id) };
+        self.rewrite(self.store(&new, &new.state(), &past))
+    }
+
+    /// The end of the deferral for which it waits, or 0.
+    fn deferred_until_ms(&self) -> u64 {
+        match &self.phase {
+            Phase::Idle(idle) if matches!(idle.state, State::Delayed { .. }) => idle.past.deferred_until_ms,
+            Phase::Idle(_) | Phase::Running(_) | Phase::Committed(_) | Phase::Expired => 0,
+        }
     }
 
     /// The replacement that the reaper has yet to put in its place.
@@ -303,6 +320,7 @@ impl Lookup {
         if let Some(compact) = compact {
             task.past.added_ms = compact.added_ms;
         }
+        task.replacement = task.replacement.as_ref().map(|new| new.postponed(task.deferred_until_ms()));
         if let Some(replacement) = task.pending().cloned() {
             task.past = replacement.past(&task.id);
             task.payload = replacement.payload;

@@ -2,9 +2,11 @@
 
 mod meter;
 mod queue_cost;
+mod queue_order;
 mod rule;
 mod scenarios;
 mod schedules;
+mod scripted_queue;
 mod store;
 mod world;
 

@@ -335,8 +335,9 @@ impl Metrics {
         gauge(o, "sinew_requests_queued", "Requests that wait for their turn or a rate limit.", gauges.queued_requests);
         limits::render(o, &gauges.limits, gauges.names);
         if gauges.is_leader {
-            self.queues.write(o, gauges.names);
+            self.queues.write_backlogs(o, gauges.names);
         }
+        self.queues.write_runs(o, gauges.names);
         replication::render(o, &gauges.replication, gauges.names);
         self.refusals.write(o);
         self.disks.write(o);

@@ -101,12 +101,7 @@ impl Queues {
         self.counted.lock().1.clone()
     }
 
-    pub(super) fn write(&self, out: &mut String, names: Names) {
-        self.write_backlogs(out, names);
-        self.write_runs(out, names);
-    }
-
-    fn write_backlogs(&self, out: &mut String, names: Names) {
+    pub(super) fn write_backlogs(&self, out: &mut String, names: Names) {
         let (backlogs, _) = &*self.counted.lock();
         if backlogs.is_empty() {
             return;
@@ -144,7 +139,7 @@ impl Queues {
         }
     }
 
-    fn write_runs(&self, out: &mut String, names: Names) {
+    pub(super) fn write_runs(&self, out: &mut String, names: Names) {
         let mut series: BTreeMap<String, RunCounts> = BTreeMap::new();
         for (queue, runs) in &*self.runs.lock() {
             series.entry(label(queue, names)).or_default().add(&runs.0.lock());

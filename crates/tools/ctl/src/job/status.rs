@@ -125,12 +125,14 @@ fn sum(counts: Counts) -> String {
 
 /// The number of retries, if any. This counts attempts, not tasks.
 fn repeated(counts: Counts) -> String {
-    let Counts { repeated_after_error, repeated_after_loss, .. } = counts;
-    if repeated_after_error + repeated_after_loss == 0 {
+    let Counts { repeated_after_error, repeated_after_loss, repeated_after_conflict, .. } = counts;
+    if repeated_after_error + repeated_after_loss + repeated_after_conflict == 0 {
         return String::new();
     }
-    let [errors, losses] = [repeated_after_error, repeated_after_loss].map(grouped);
-    format!("Retried   {errors} times after an error, {losses} times after a lost worker\n")
+    let [errors, losses, conflicts] = [repeated_after_error, repeated_after_loss, repeated_after_conflict].map(grouped);
+    let conflicts =
+        if repeated_after_conflict == 0 { String::new() } else { format!(", {conflicts} times after a conflict") };
+    format!("Retried   {errors} times after an error, {losses} times after a lost worker{conflicts}\n")
 }
 
 /// Formats a duration in whole seconds, minutes or hours.
@@ -268,6 +270,7 @@ mod tests {
         );
         assert_eq!(repeated(counts), "Retried   3,249 times after an error, 751 times after a lost worker\n");
         assert_eq!(repeated(Counts::default()), "");
+        assert!(repeated(Counts { repeated_after_conflict: 2, ..counts }).ends_with(", 2 times after a conflict\n"));
     }
 
     #[test]

@@ -65,6 +65,11 @@ impl Template {
         self.arguments.iter().find_map(|argument| placeholder_in(&argument.to_string_lossy()))
     }
 
+    /// Whether it has the placeholder `{target}`.
+    pub(super) fn uses_target(&self) -> bool {
+        self.arguments.iter().any(|argument| argument.to_string_lossy().contains("{target}"))
+    }
+
     /// The first placeholder that inserts a user's text into code.
     pub(super) fn placeholder_in_code(&self) -> Option<&'static str> {
         let mut code = self.arguments.iter().zip(&self.roles).filter(|(_, role)| **role == Role::Code);

@@ -438,7 +438,9 @@ impl Work {
                     self.take(Event::Drain);
                 }
             }
+            Event::Drain if self.is_draining => {}
             Event::Drain => {
+                self.pools.mark_draining();
                 self.is_draining = true;
                 self.roster.drain(WORKER);
             }

@@ -136,7 +136,8 @@ struct GrowthFlags {
 pub(crate) async fn grow(arguments: &GrowArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     match arguments.to {
         Some(to) => request(Action::To(to), &arguments.rules, arguments.flags, settings, streams).await,
-        None => cancel(arguments.flags.dry_run, settings, streams).await,
+        None if arguments.cancel => cancel(arguments.flags.dry_run, settings, streams).await,
+        None => Err(Failure::Usage("give the number of partitions with --to".to_owned())),
     }
 }
 
@@ -161,7 +162,11 @@ pub(crate) async fn merge(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let MergeArgs { dry_run, no_wait, .. } = *arguments;
-    let [one, other] = arguments.partitions[..] else { return cancel(dry_run, settings, streams).await };
+    let (one, other) = match arguments.partitions[..] {
+        [one, other] => (one, other),
+        _ if arguments.cancel => return cancel(dry_run, settings, streams).await,
+        _ => return Err(Failure::Usage("name the two partitions to merge".to_owned())),
+    };
     let flags = GrowthFlags { replication_factor: None, dry_run, no_wait };
     request(Action::Merge(MergePartitions { one, other }), &[], flags, settings, streams).await
 }

@@ -151,6 +151,11 @@ pub(crate) async fn run(arguments: &QueueArgs, settings: &Settings, streams: &mu
         QueueCommand::Cancel(CancelArgs { queue, id: Some(id), .. }) => {
             tasks::cancel(queue, id, settings, streams).await
         }
+        // `--all=false` and `--failed=false` satisfy the parser.
+        QueueCommand::Cancel(CancelArgs { state: None, all: false, .. })
+        | QueueCommand::Retry(RetryArgs { id: None, state: None, failed: false, .. }) => {
+            Err(Failure::Usage("no task is selected: give an ID or --state".to_owned()))
+        }
         QueueCommand::Cancel(CancelArgs { queue, state, .. }) => {
             tasks::change_all(queue, Action::Cancel, state.as_deref().unwrap_or_default(), settings, streams).await
         }

@@ -32,7 +32,7 @@ const BATCH_TASKS_MAX: usize = 50;
 #[command(after_help = "Examples:
   sinew queue add mail ann@example.com
   sinew queue add mail ann@example.com --id reminder-ann --delay 24h
-  sinew queue add sync vm-7 --id vm-7 --replace --key tenant-1
+  sinew queue add sync vm-7 --id vm-7 --replace --task-key tenant-1
   sinew queue add thumbnails < photo.jpg
   sinew queue add orders -f orders.jsonl")]
 pub(super) struct AddArgs {

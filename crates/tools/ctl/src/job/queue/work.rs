@@ -44,6 +44,9 @@ pub(super) struct WorkArgs {
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let queue = &arguments.queue;
     let options = arguments.run.options(settings, streams)?;
+    if options.command.uses_target() {
+        return Err(Failure::Usage("the tasks of a queue have no {target}: use {payload} or {task}".to_owned()));
+    }
     let service = Service::new(settings);
     service.open(queue, pb::QueueSettings::default()).await?;
     let connection = Connection::new(settings);
