@@ -1,156 +1,137 @@
-"""Compares the client's CPU time with that of etcd-client-py, on a member that it starts: python benchmark.py
+"""The client that runs the steps `python` of `cargo xtask bench`, on this library or on etcd-client-py.
 
-Short rounds alternate between the clients, so that both meet the same noise. Each figure is a median over the rounds.
+usage: benchmark.py sinew|etcd HOST:PORT,... KEYS
+
+Its input and output are those of `tests/conformance/etcd_client/src/bin/load`. A wrong response ends it.
 """
 
 import asyncio
-import logging
-import tempfile
-import time
-from collections.abc import Awaitable, Callable
-from pathlib import Path
-from statistics import median
-from typing import Any, NamedTuple
+import json
+import sys
+import threading
+from collections import defaultdict
+from typing import Any
 
 import etcd_client
-from cluster import BINARY, Cluster
 
 import sinew
 
-ROUNDS = 9
 VALUE = bytes(256)
-Step = Callable[[], Awaitable[object]]
+PAYLOAD = bytes(100)
+STRIDE = 7919
+# The parameters of a step. Those that it omits are 1.
+Step = defaultdict[str, int]
 
 
-class Case(NamedTuple):
-    name: str
-    ours: Step
-    theirs: Step
-    calls: int = 300
-    coroutines: int = 1
+def key(nth: int) -> bytes:
+    return b"bench/%026d" % (nth * STRIDE % int(sys.argv[3]))
 
 
-async def cpu_microseconds(step: Step, case: Case) -> float:
-    async def repeat() -> None:
-        for _ in range(case.calls):
-            await step()
-
-    started = time.process_time()
-    await asyncio.gather(*(repeat() for _ in range(case.coroutines)))
-    return (time.process_time() - started) / (case.calls * case.coroutines) * 1e6
+def prefix(step: Step) -> bytes:
+    """The prefix of the first `span` keys, which must be a power of ten."""
+    return key(0)[: 1 - len(str(step["span"]))]
 
 
-def blocking(call: Callable[[], object]) -> Step:
-    async def step() -> None:
-        call()
+class Ours:
+    def __init__(self, db: sinew.Client) -> None:
+        self.db = db
+        self.queue = db.queue("python")
 
-    return step
+    async def get(self, step: Step, nth: int) -> None:
+        assert (self.db.get(key(nth)) if "blocking" in step else await self.db.aio.get(key(nth))) is not None
 
+    async def put(self, step: Step, nth: int) -> None:
+        assert await self.db.aio.put(key(nth), VALUE) > 0
 
-def transaction(db: sinew.Client, other: Any, count: int) -> Case:
-    """Reads one key, and writes `count` keys if that is unchanged."""
+    async def list(self, step: Step, nth: int) -> None:
+        assert len([entry async for entry in self.db.aio.list(prefix(step))]) == step["span"]
 
-    async def ours(tx: sinew.AsyncTransaction) -> None:
-        await tx.get(b"key")
-        for key in keys:
-            tx[key] = VALUE
+    async def cas(self, step: Step, nth: int) -> None:
+        async def swap(tx: sinew.AsyncTransaction) -> None:
+            assert await tx.get(key(nth)) is not None
+            for at in range(step["width"]):
+                tx[key(nth + at)] = VALUE
 
-    async def theirs() -> None:
-        unchanged = etcd_client.Compare.value(b"key", etcd_client.CompareOp.EQUAL, bytes(await other.get(b"key")))
-        puts = [etcd_client.TxnOp.put(key, VALUE) for key in keys]
-        await other.txn(etcd_client.Txn().when([unchanged]).and_then(puts))
+        await self.db.aio.transact(swap)
 
-    keys = [b"written/%d" % number for number in range(count)]
-    return Case(f"transaction with {count} puts", lambda: db.aio.transact(ours), theirs, 50)
+    async def watch(self, step: Step, nth: int) -> None:
+        self.events = await self.db.aio.watch(b"bench/", prefix=True)
 
+    async def receive(self, step: Step, nth: int) -> None:
+        assert (await anext(self.events)).key.startswith(b"bench/")
 
-def listing(db: sinew.Client, other: Any, count: int) -> Case:
-    async def ours() -> None:
-        assert len([entry async for entry in db.aio.list(prefix)]) == count
+    async def add(self, step: Step, nth: int) -> None:
+        assert self.queue.add(self.db, PAYLOAD).id
 
-    async def theirs() -> None:
-        assert len(await other.get_prefix(prefix)) == count
+    async def work(self, step: Step, nth: int) -> None:
+        """Runs a worker with 64 slots until it has run `width` tasks."""
+        stop = threading.Event()
+        started: set[str] = set()
 
-    def fill(tx: sinew.Transaction, start: int) -> None:
-        for number in range(start, min(start + 1000, count)):
-            tx[prefix + b"%d" % number] = VALUE
+        def handle(task: sinew.Task) -> None:
+            started.add(task.id)
+            if len(started) == step["width"]:
+                stop.set()
 
-    prefix = b"listed-%d/" % count
-    for start in range(0, count, 1000):
-        db.transact(fill, start)
-    return Case(f"list of {count} keys", ours, theirs, max(1000 // count, 2))
-
-
-async def watching(server: Cluster, db: sinew.Client, other: Any, count: int) -> Case:
-    """Receives the events of one transaction, which a command sends."""
-
-    def receiver(prefix: str, events: Any) -> Step:
-        async def step() -> None:
-            puts = "".join(f"put {prefix}{number} {'v' * len(VALUE)}\n" for number in range(count))
-            command = await asyncio.create_subprocess_exec(
-                BINARY, "txn", "begin", env=server.environment(), stdin=pipe, stdout=pipe, stderr=pipe
-            )
-            await command.communicate(f"{puts}commit\n".encode())
-            for _ in range(count):
-                await anext(events)
-
-        return step
-
-    pipe = asyncio.subprocess.PIPE
-    ours = await db.aio.watch(f"ours-{count}/", prefix=True)
-    is_ready = etcd_client.CondVar()
-    theirs = aiter(other.watch_prefix(f"theirs-{count}/".encode(), ready_event=is_ready))
-    first = asyncio.ensure_future(anext(theirs))
-    await is_ready.wait()
-    db.put(f"theirs-{count}/", "")
-    await first
-    return Case(f"{count} events", receiver(f"ours-{count}/", ours), receiver(f"theirs-{count}/", theirs), 2)
+        self.queue.work(handle, parallel=64, stop=stop)
+        assert not any(self.queue.backlog())
 
 
-async def single_events(db: sinew.Client, other: Any) -> Case:
-    async def put_and_receive(key: bytes, put: Callable[[bytes, bytes], Awaitable[object]], events: Any) -> None:
-        await asyncio.gather(anext(events), put(key, VALUE))
+class Theirs:
+    def __init__(self, client: Any) -> None:
+        self.client = client
 
-    ours = await db.aio.watch(b"ours")
-    is_ready = etcd_client.CondVar()
-    theirs = aiter(other.watch(b"theirs", ready_event=is_ready))
-    first = asyncio.ensure_future(anext(theirs))
-    await is_ready.wait()
-    db.put(b"theirs", "")
-    await first
-    return Case(
-        "put and its event",
-        lambda: put_and_receive(b"ours", db.aio.put, ours),
-        lambda: put_and_receive(b"theirs", other.put, theirs),
-        100,
-    )
+    async def get(self, step: Step, nth: int) -> None:
+        assert await self.client.get(key(nth)) is not None
+
+    async def put(self, step: Step, nth: int) -> None:
+        await self.client.put(key(nth), VALUE)
+
+    async def list(self, step: Step, nth: int) -> None:
+        assert len(await self.client.get_prefix(prefix(step))) == step["span"]
+
+    async def cas(self, step: Step, nth: int) -> None:
+        value = bytes(await self.client.get(key(nth)))
+        unchanged = etcd_client.Compare.value(key(nth), etcd_client.CompareOp.EQUAL, value)
+        puts = [etcd_client.TxnOp.put(key(nth + at), VALUE) for at in range(step["width"])]
+        assert (await self.client.txn(etcd_client.Txn().when([unchanged]).and_then(puts))).succeeded()
+
+    async def watch(self, step: Step, nth: int) -> None:
+        is_ready = etcd_client.CondVar()
+        self.events = aiter(self.client.watch_prefix(b"bench/", ready_event=is_ready))
+        # The library creates the watch only while it waits for an event.
+        first = asyncio.ensure_future(anext(self.events))
+        await is_ready.wait()
+        await self.client.put(key(0), VALUE)
+        await first
+
+    async def receive(self, step: Step, nth: int) -> None:
+        assert bytes((await anext(self.events)).key).startswith(b"bench/")
 
 
-async def compare(server: Cluster, db: sinew.Client) -> None:
-    db.put(b"key", VALUE)
-    async with etcd_client.Client([f"http://{server.endpoints[0]}"]).connect() as other:
-        aio = db.aio
-        for case in [
-            Case("get, blocking", blocking(lambda: db.get(b"key")), lambda: other.get(b"key")),
-            Case("get", lambda: aio.get(b"key"), lambda: other.get(b"key")),
-            Case("get, 64 coroutines", lambda: aio.get(b"key"), lambda: other.get(b"key"), 30, 64),
-            Case("put", lambda: aio.put(b"key", VALUE), lambda: other.put(b"key", VALUE)),
-            transaction(db, other, 1),
-            transaction(db, other, 100),
-            listing(db, other, 10),
-            listing(db, other, 10_000),
-            await single_events(db, other),
-            await watching(server, db, other, 2000),
-        ]:
-            rounds = [[await cpu_microseconds(step, case) for step in (case.ours, case.theirs)] for _ in range(ROUNDS)]
-            ratio = median(ours / theirs for ours, theirs in rounds)
-            ours, theirs = map(median, zip(*rounds, strict=True))
-            print(f"{case.name}: {ours:.0f} us, etcd-client-py {theirs:.0f} us, {ratio:.2f}x")
+async def repeat(operation: Any, step: Step, first: int) -> None:
+    for nth in range(first, step["count"], step["clients"]):
+        await operation(step, nth)
+
+
+async def serve(library: Ours | Theirs) -> None:
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        name, *parameters = line.split()
+        pairs = (parameter.partition("=") for parameter in parameters)
+        step: Step = defaultdict(lambda: 1, {parameter: int(value or 1) for parameter, _, value in pairs})
+        operation = getattr(library, "get" if name == "connect" else name)
+        await asyncio.gather(*(repeat(operation, step, first) for first in range(step["clients"])))
+        print(json.dumps({"operations": step["width" if name == "work" else "count"]}), flush=True)
+
+
+async def main(library: str, endpoints: str) -> None:
+    if library == "sinew":
+        with sinew.connect(endpoints) as db:
+            await serve(Ours(db))
+    else:
+        async with etcd_client.Client([f"http://{endpoints.split(',')[0]}"]).connect() as client:
+            await serve(Theirs(client))
 
 
 if __name__ == "__main__":
-    # The watches last until the end.
-    logging.disable(logging.WARNING)
-    command = [BINARY, "serve", "--unsafe-no-fsync"]
-    with tempfile.TemporaryDirectory() as data, Cluster(Path(data), 1, command) as server, server.connect() as db:
-        asyncio.run(compare(server, db))
+    asyncio.run(main(sys.argv[1], sys.argv[2]))

@@ -1,36 +1,34 @@
-//! `cargo xtask bench`: measures the comparisons of `docs/performance.md` on local clusters.
+//! `cargo xtask bench`: compares the cost of each feature with etcd's, on local clusters.
 //!
-//! `cases` lists them, `side` measures one cluster, and `tables` formats the results. The two sides of a comparison
-//! run at the same time and take the load alternately, so that a change in the machine's speed affects both.
-//! `scenario` has the benchmarks with a method of their own.
+//! `table` lists the cases, `side` runs their steps on one cluster, `meter` reads its counters, and `report` formats
+//! the results. The two sides of a comparison take the load alternately, so that a change in the machine's speed
+//! affects both. `scenario` has the benchmarks with a method of their own.
 
-mod backup;
 mod cases;
 mod cpu_quota;
 mod distance;
-mod edge;
 mod elastic;
 mod etcd_version;
 mod failover;
 mod figures;
 mod floods;
 mod kubernetes;
-mod leases;
 mod limits;
+mod meter;
 mod options;
+mod programs;
 mod queues;
-mod ranges;
 mod recovery;
+mod report;
 mod scale_out;
 mod scenario;
 mod side;
 mod size;
-mod tables;
-mod work;
+mod table;
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -38,34 +36,29 @@ use procfs::{CpuInfo, Current, Meminfo};
 use serde_json::{Value, json};
 
 use crate::cluster::clear;
-use crate::deployment::Setup;
-use crate::{cargo, output_of, say, target};
-pub(crate) use cases::DEFAULT_TABLES;
-use cases::{Case, Group, Load, Reference};
-use figures::Figures;
+use crate::{output_of, say, target};
+use cases::{Case, Figure, Trial};
+use meter::Figures;
 use options::Options;
+pub(crate) use report::format_number;
 use side::Side;
-pub(crate) use tables::format_number;
 
-/// The length of the unmeasured round that precedes the others, relative to theirs.
+/// The length of the unmeasured round that precedes those of a timed case, relative to theirs.
 const WARMUP_SHARE: f64 = 0.2;
-/// The default number of rounds of a comparison.
+/// The default number of rounds of a timed case. Others have one.
 const ROUNDS: u32 = 3;
 /// The default length of each.
 const ROUND_SECONDS: f64 = 3.0;
 
 /// The result of one case.
-struct Comparison {
-    table: &'static str,
+struct Comparison<'a> {
+    trial: &'a Trial,
     case: &'static Case,
-    /// The name of the second side.
-    reference: &'static str,
-    round_seconds: f64,
     ours: Figures,
     theirs: Figures,
 }
 
-/// Measures the cases that the arguments select, writes the results file and prints the tables.
+/// Measures the cases that the arguments select, writes the results file and prints the table.
 ///
 /// # Errors
 /// The arguments are invalid, a program is missing, or a case could not be measured. In the last event, the other
@@ -78,76 +71,99 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     if let Some(scenario) = options.scenario {
         return scenario.run(root, &options);
     }
-    let selected = cases::select(&options.only)?;
-    let mut results = describe_run(&options, selected.iter().any(|(group, _)| group.reference == Reference::Etcd))?;
-    let work = target(root).join("bench");
-    let uses_library = selected.iter().flat_map(|(_, cases)| cases).any(|case| matches!(case.load, Load::Library(_)));
-    if uses_library && options.library_load.is_none() {
-        options.library_load = Some(build_library_load(root, &work)?);
-    }
-    let (started, data) = (Instant::now(), work.join("clusters"));
-    let (mut comparisons, mut errors) = (Vec::new(), Vec::new());
-    for (group, cases) in selected {
-        let names = cases.iter().map(|case| case.name).collect::<Vec<_>>().join(",");
-        say(&format!("==> {names} (at {} s)", started.elapsed().as_secs()));
-        if let Err(cause) = measure_group(&options, group, &cases, &data, &mut comparisons) {
+    let trials = cases::select(&options)?;
+    let mut results = describe_run(&options, trials.iter().any(|trial| trial.uses_etcd(&options)))?;
+    programs::build(root, &mut options, &trials)?;
+    let started = Instant::now();
+    let data = target(root).join("bench/clusters");
+    let mut comparisons = Vec::new();
+    for trial in &trials {
+        let Trial { group, pair, divisor, .. } = trial;
+        say(&format!("==> {}, {}, size 1/{divisor} (at {} s)", group.name, pair.name, started.elapsed().as_secs()));
+        if let Err(cause) = run_trial(&options, trial, &data, &mut comparisons) {
             say(&cause);
-            errors.push(names);
         }
-        results["comparisons"] = comparisons.iter().map(Comparison::json).collect();
+        results["comparisons"] = comparisons.iter().map(|comparison| comparison.json(&options)).collect();
         write(&options.output, &results)?;
     }
-    print(&tables::markdown(&comparisons))?;
+    print(&report::markdown(&comparisons))?;
     say(&format!("wrote {} after {} s", options.output.display(), started.elapsed().as_secs()));
     clear(&data)?;
-    if errors.is_empty() { Ok(()) } else { Err(format!("incomplete, see the errors above: {}", errors.join(","))) }
+    match trials.iter().map(|trial| trial.cases.len()).sum::<usize>() - comparisons.len() {
+        0 => Ok(()),
+        missing => Err(format!("{missing} measurements are missing: see the errors above")),
+    }
 }
 
-fn measure_group(
+fn run_trial<'a>(
     options: &Options,
-    group: &Group,
-    cases: &[&'static Case],
+    trial: &'a Trial,
     data: &Path,
-    comparisons: &mut Vec<Comparison>,
+    results: &mut Vec<Comparison<'a>>,
 ) -> Result<(), String> {
-    let (reference, server, setup) = match (options.against.first(), group.reference) {
-        (Some(other), _) => ("other binary", other, group.setup),
-        (None, Reference::Etcd) => {
-            ("etcd", &options.etcd, Setup { is_secured: group.setup.is_secured, ..Setup::plain("") })
-        }
-        (None, Reference::Sinew(name, setup)) => (name, &options.binary, setup),
-    };
-    let (ours, theirs) = std::thread::scope(|scope| {
-        let theirs = scope.spawn(|| Side::start(options, server, setup, group.data, &data.join("reference")));
-        let ours = Side::start(options, &options.binary, group.setup, group.data, &data.join("sinew"));
-        (ours, theirs.join().expect("starting a cluster does not panic"))
-    });
-    let (ours, theirs) = (ours?, theirs?);
-    let round_seconds = options.round_seconds.unwrap_or(ROUND_SECONDS);
-    for case in cases {
-        let their_load = if options.against.is_empty() { case.load.without_metadata() } else { case.load };
-        let round = |seed, seconds| -> Result<_, String> {
-            Ok((ours.measure(case.load, seed, seconds)?, theirs.measure(their_load, seed, seconds)?))
+    let mut sides = on_both(&mut [true, false], |is_first| Side::start(options, trial, *is_first, data))?;
+    on_both(&mut sides, Side::measure_idle_cost)?;
+    let seconds = options.round_seconds.unwrap_or(ROUND_SECONDS);
+    for case in &trial.cases {
+        let mut measure = || -> Result<Vec<_>, String> {
+            if trial.group.is_timed {
+                run_round(&mut sides, case, seconds * WARMUP_SHARE)?;
+            }
+            let count = options.rounds.unwrap_or(if trial.group.is_timed { ROUNDS } else { 1 });
+            (0..count).map(|_| run_round(&mut sides, case, seconds)).collect()
         };
-        round(0, round_seconds * WARMUP_SHARE)?;
-        let rounds = (1..=options.rounds.unwrap_or(ROUNDS)).map(|seed| round(seed, round_seconds));
-        let (ours, theirs): (Vec<_>, Vec<_>) = rounds.collect::<Result<_, _>>()?;
-        let (ours, theirs) = (Figures::median(&ours), Figures::median(&theirs));
-        comparisons.push(Comparison { table: group.table, case, reference, round_seconds, ours, theirs });
+        match measure() {
+            Ok(rounds) => {
+                results.push(Comparison { trial, case, ours: medians(&rounds, 0), theirs: medians(&rounds, 1) })
+            }
+            Err(cause) => say(&format!("{} failed: {cause}", case.name)),
+        }
     }
     Ok(())
 }
 
-impl Comparison {
-    fn json(&self) -> Value {
+fn run_round(sides: &mut [Side; 2], case: &Case, seconds: f64) -> Result<[Figures; 2], String> {
+    on_both(sides, |side| side.prepare(case, seconds))?;
+    // Idle sides do not disturb each other.
+    let figures = if case.figure == Figure::Idle {
+        on_both(sides, |side| side.measure(case))?
+    } else {
+        [sides[0].measure(case)?, sides[1].measure(case)?]
+    };
+    on_both(sides, |side| side.run(case.check))?;
+    Ok(figures)
+}
+
+fn on_both<S: Send, T: Send>(
+    [first, second]: &mut [S; 2],
+    work: impl Fn(&mut S) -> Result<T, String> + Sync,
+) -> Result<[T; 2], String> {
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| work(second));
+        Ok([work(first)?, other.join().expect("a side does not panic")?])
+    })
+}
+
+fn medians(rounds: &[[Figures; 2]], side: usize) -> Figures {
+    let values = |name| rounds.iter().filter_map(|round| round[side].get(name).copied()).collect::<Vec<_>>();
+    let rounded = |value: f64| (value * 1e3).round() / 1e3;
+    rounds[0][side].keys().map(|name| (name.clone(), rounded(figures::median(&mut values(name))))).collect()
+}
+
+impl Comparison<'_> {
+    fn ratio(&self, figure: &str) -> f64 {
+        self.ours[figure] / self.theirs[figure]
+    }
+
+    fn json(&self, options: &Options) -> Value {
         json!({
-            "table": self.table,
             "name": self.case.name,
-            "label": self.case.label,
-            "compared_with": self.reference,
-            "round_seconds": self.round_seconds,
-            "sinew": self.ours.json(),
-            "reference": self.theirs.json(),
+            "label": format!("{}, {}", self.case.label, self.trial.pair.name.replace('-', " ")),
+            "cluster": self.trial.pair.name,
+            "size": 1.0 / self.trial.divisor as f64,
+            "compared_with": if self.trial.uses_etcd(options) { "etcd" } else { "Sinew" },
+            "sinew": self.ours,
+            "reference": self.theirs,
         })
     }
 }
@@ -173,17 +189,7 @@ fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String
     let unreadable = |cause| format!("reading /proc: {cause}");
     let (cpu, memory) = (CpuInfo::current().map_err(unreadable)?, Meminfo::current().map_err(unreadable)?);
     let machine = json!({"cpu": cpu.model_name(0), "cores": cpu.num_cores(), "memory_mib": memory.mem_total >> 20});
-    let rounds = options.rounds.unwrap_or(ROUNDS);
-    Ok(json!({"sinew": sinew, "reference": reference, "machine": machine, "rounds": rounds}))
-}
-
-fn build_library_load(root: &Path, work: &Path) -> Result<PathBuf, String> {
-    let folder = root.join(work).join("etcd-client");
-    let manifest = "--manifest-path=tests/conformance/etcd_client/Cargo.toml";
-    let arguments = ["build", "--release", "--locked", "--no-default-features", "--bin=load", manifest];
-    cargo(root, &arguments, &[("CARGO_TARGET_DIR", &folder.to_string_lossy())])
-        .map_err(|cause| format!("{cause}; the etcd-client library needs protoc"))?;
-    Ok(folder.join("release/load"))
+    Ok(json!({"sinew": sinew, "reference": reference, "machine": machine}))
 }
 
 fn write(path: &Path, results: &Value) -> Result<(), String> {

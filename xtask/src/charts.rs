@@ -11,7 +11,7 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use serde_json::Value;
 
-use crate::bench::{DEFAULT_TABLES, format_number};
+use crate::bench::format_number;
 use crate::say;
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
@@ -51,7 +51,7 @@ pub fn run(folder: &Path) -> Result<(), String> {
 fn comparison(results: &Value) -> Fallible<String> {
     let mut bars = Vec::new();
     for row in results["comparisons"].as_array().into_iter().flatten() {
-        if row["compared_with"] == "etcd" && DEFAULT_TABLES.contains(&text(row, "table")?) {
+        if row["compared_with"] == "etcd" {
             let rate = number(&row["sinew"], "ops_per_second")?;
             bars.push((text(row, "label")?, rate, rate / number(&row["reference"], "ops_per_second")?));
         }
@@ -155,7 +155,7 @@ mod tests {
     fn only_comparisons_with_etcd_get_a_bar() {
         let row = |label, other| {
             let (ours, theirs) = (json!({"ops_per_second": 9000}), json!({"ops_per_second": 2000}));
-            json!({"table": "six-nodes", "label": label, "compared_with": other, "sinew": ours, "reference": theirs})
+            json!({"label": label, "compared_with": other, "sinew": ours, "reference": theirs})
         };
         let rows = [row("drawn", "etcd"), row("omitted", "one partition")];
         let svg = comparison(&json!({"reference": "etcd", "machine": {"cores": 2}, "comparisons": rows})).unwrap();

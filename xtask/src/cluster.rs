@@ -205,6 +205,20 @@ impl Cluster {
         }
     }
 
+    /// Waits until each node is healthy.
+    pub fn wait_ready(&mut self) -> Result<(), String> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        for at in 0..self.nodes.len() {
+            while !self.is_healthy(at)? {
+                if Instant::now() > deadline {
+                    return Err(format!("node{at} is not healthy after {READY_TIMEOUT:?}\n{}", self.logs()));
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
     /// `host:port` of each node, comma separated.
     pub fn endpoints(&self) -> String {
         let each: Vec<String> = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
@@ -277,19 +291,6 @@ impl Cluster {
         let command_line = [command.get_program()].into_iter().chain(command.get_args()).map(Into::into).collect();
         let process = Process::spawn(command, &log)?;
         self.nodes.push(Node { process, command_line, client_port, peer_port, http_port, log });
-        Ok(())
-    }
-
-    fn wait_ready(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        for at in 0..self.nodes.len() {
-            while !self.is_healthy(at)? {
-                if Instant::now() > deadline {
-                    return Err(format!("node{at} is not healthy after {READY_TIMEOUT:?}\n{}", self.logs()));
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        }
         Ok(())
     }
 }

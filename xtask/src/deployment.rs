@@ -21,8 +21,6 @@ pub(crate) struct Setup {
     pub(crate) size: usize,
     /// Whether members and clients use TLS, and clients authenticate as `root` with a certificate.
     pub(crate) is_secured: bool,
-    /// If not 0, this many keys of `sinew bench` are split into 16 equal ranges.
-    pub(crate) ordered_keys: u64,
     /// If not 0, this many keys of `sinew bench` are written, and `partition auto` splits them.
     pub(crate) automatic_keys: u64,
 }
@@ -41,7 +39,7 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Setup {
     pub(crate) const fn plain(arguments: &'static str) -> Self {
-        Self { arguments, size: 3, is_secured: false, ordered_keys: 0, automatic_keys: 0 }
+        Self { arguments, size: 3, is_secured: false, automatic_keys: 0 }
     }
 }
 
@@ -93,9 +91,6 @@ impl Deployment {
             deployment.switch_user("root")?;
             deployment.run("user add root:benchmark --command-timeout=1m")?;
             deployment.run("auth enable")?;
-        }
-        if setup.ordered_keys > 0 {
-            deployment.split_evenly(setup.ordered_keys, 16)?;
         }
         if setup.automatic_keys > 0 {
             deployment.prefill(&format!("--keys={}", setup.automatic_keys))?;

@@ -29,8 +29,8 @@ const USAGE: &str = "usage: cargo xtask TASK
                       or an existing binary; with --install, install that binary as `cargo install` would instead
   wheel-licences      collect the licences that must accompany a wheel of the Python package
   book                build the manual as a searchable site in target/book/html (needs mdBook)
-  bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
-  bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
+  bench [--help]      compare the cost of each feature with etcd, or with another Sinew binary
+  bench SCENARIO      measure scale-out, failover, moves, growth, a large store and more; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
   soak [--only clusters|kernel|searches|defects|scenarios|endurance|releases|conformance|install|new-machine|containers]
                       run the checks that take too long for CI, or one part of them

@@ -146,11 +146,7 @@ fn report_sizes(run: &Run, cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Prints the duration of `work`, and the longest pause of any writer, each in a directory of its own.
-pub(super) fn report_pauses(
-    cluster: &Cluster,
-    label: &str,
-    work: impl FnOnce() -> Result<(), String>,
-) -> Result<(), String> {
+fn report_pauses(cluster: &Cluster, label: &str, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let (is_done, started, ports) = (&AtomicBool::new(false), Instant::now(), &cluster.http_ports());
     let pauses = std::thread::scope(|scope| {
         let write = |nth| move || longest_pause(ports[nth % ports.len()], &format!("writer{nth}/key"), is_done);

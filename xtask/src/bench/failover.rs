@@ -8,8 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::figures::median;
-use super::ranges::HASHED;
-use super::scenario::{Run, report};
+use super::scenario::{HASHED, Run, report};
 use crate::deployment::Deployment;
 use crate::http::send;
 

@@ -13,8 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::figures::median;
-use super::ranges::HASHED;
-use super::scenario::{Run, TIMEOUT, report};
+use super::scenario::{HASHED, Run, TIMEOUT, report};
 use crate::deployment::Deployment;
 use crate::http::send;
 

@@ -1,41 +1,19 @@
-//! The scenario `limits`: what limits cost while they are not reached, and how exactly they hold when they are.
+//! The scenario `limits`: how exactly rates and quotas hold.
 
 use std::thread;
 use std::time::Instant;
 
-use super::figures::{median, number};
+use super::figures::number;
 use super::floods::first_endpoint;
-use super::ranges::HASHED;
-use super::scenario::{Run, SPREAD, TIMEOUT, metrics, report};
+use super::scenario::{HASHED, Run, SPREAD, TIMEOUT, metrics, report};
 use crate::deployment::Deployment;
 
-const UNREACHED: &str = "--writes-per-second=10000000 --reads-per-second=10000000 --bytes=1TB";
 const RATE: f64 = 500.0;
 
 pub(super) fn measure(run: &Run) -> Result<(), String> {
-    cost(run)?;
     let store = run.start_store(6, Some(HASHED))?;
     rate(run, &store)?;
     quota(run, &store)
-}
-
-/// Two clusters take turns. In one, a hundred prefixes have rates and a quota, and every request is under one of them.
-fn cost(run: &Run) -> Result<(), String> {
-    let plain = run.start_store(3, Some(""))?;
-    let limited = Deployment::start_plain(&run.options.binary, 3, "", &run.data.join("limited"))?;
-    let set = |number| limited.run(&format!("limit set l{number} --prefix=p{number}/ {UNREACHED}"));
-    thread::scope(|scope| {
-        let setting: Vec<_> = (0..100).map(|number| scope.spawn(move || set(number))).collect();
-        setting.into_iter().try_for_each(|thread| thread.join().expect("a command does not panic").map(drop))
-    })?;
-    for workload in ["put", "get"] {
-        let flags = format!("--workload={workload} --prefix=p50/ --prefill {}", run.duration(2.0));
-        let done = |store: &Deployment| number(&run.load(&store.cluster.endpoints(), &flags)?, "/operations");
-        let mut ratios =
-            (0..run.rounds(7)).map(|_| Ok(done(&limited)? / done(&plain)?)).collect::<Result<Vec<_>, String>>()?;
-        report(&format!("{workload} with 100 limits: {:.3} of the throughput without", median(&mut ratios)))?;
-    }
-    Ok(())
 }
 
 fn rate(run: &Run, store: &Deployment) -> Result<(), String> {

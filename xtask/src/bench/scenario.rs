@@ -1,19 +1,15 @@
 //! The benchmarks with a method of their own, and what they share. They print figures, and fail only if a request fails
 //! or the cluster is not in the state that they measure.
 
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::options::Options;
-use super::{
-    backup, distance, edge, elastic, failover, floods, kubernetes, leases, limits, queues, ranges, recovery, scale_out,
-    size,
-};
+use super::{distance, elastic, failover, floods, kubernetes, limits, queues, recovery, scale_out, size};
 use crate::cluster::clear;
-use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
 use crate::http::get;
 use crate::{output_of, target};
@@ -21,6 +17,7 @@ use crate::{output_of, target};
 /// As many directories as `sinew bench` supports, so that all partitions get about the same load.
 pub(super) const SPREAD: &str = "--directories=1000";
 pub(super) const FACTOR_3: &str = "--partitions=64 --replication-factor=3";
+pub(super) const HASHED: &str = "--partitions=16 --partition-rule==keys --replication-factor=3";
 /// The longest wait for anything but a rebuild.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -33,26 +30,17 @@ pub(super) struct Scenario {
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("scale-out", "puts per second of nodes with CPU quotas", scale_out::throughput),
-    Scenario::new("work-per-node", "the busiest node's work per put", scale_out::work_per_node),
-    Scenario::new("ranges", "requests to ordered and to hashed partitions", ranges::costs),
-    Scenario::new("auto", "puts per second in one directory that splits", ranges::throughput),
     Scenario::new("kubernetes", "the store of a Kubernetes API server", kubernetes::measure).with_etcd(),
-    Scenario::new("counts", "CPU time of a count over large values", ranges::large_counts).with_etcd(),
     Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
     Scenario::new("distance", "requests and operations with 50 ms between nodes", distance::measure).with_etcd(),
-    Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
-    Scenario::new("many-nodes", "the counts for each request, on up to 30 nodes", scale_out::many_nodes),
     Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),
     Scenario::new("recovery", "the rate ten seconds after a disturbance", recovery::rates),
-    Scenario::new("limits", "the cost and the accuracy of rates and quotas", limits::measure),
-    Scenario::new("backup", "the lag and the cost of a backup and a standby", backup::measure),
+    Scenario::new("limits", "the accuracy of rates and quotas", limits::measure),
     Scenario::new("queues", "Python workers, compared with RQ and Celery", queues::measure),
     Scenario::new("moves", "latency while a node joins", elastic::moves),
     Scenario::new("large-store", "more data than any node holds", elastic::large_store),
     Scenario::new("size", "the costs of routine operations in a large store", size::measure),
     Scenario::new("growth", "the pauses of writers while partitions split", elastic::growth),
-    Scenario::new("edge", "CPU time with and without an edge", edge::cost),
-    Scenario::new("console", "CPU time with each page of the console open", console_cost),
 ];
 
 /// One run of a scenario.
@@ -186,13 +174,20 @@ pub(super) fn metric(text: &str, name: &str) -> Option<f64> {
     series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|a, b| a + b)
 }
 
-/// Polls once a second until `condition` holds. Its errors count only at the timeout.
-pub(super) fn wait(what: &str, timeout: Duration, condition: impl Fn() -> Result<bool, String>) -> Result<(), String> {
-    let deadline = Instant::now() + timeout;
+/// Polls until `condition` holds. Its errors count only at the timeout.
+pub(super) fn wait(
+    what: &str,
+    timeout: Duration,
+    mut condition: impl FnMut() -> Result<bool, String>,
+) -> Result<(), String> {
+    let started = Instant::now();
+    let deadline = started + timeout;
     loop {
+        // A short wait ends soon after the event, and a long one adds little load.
+        let interval = started.elapsed().clamp(Duration::from_millis(100), Duration::from_secs(1));
         match condition() {
             Ok(true) => return Ok(()),
-            _ if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
+            _ if Instant::now() < deadline => std::thread::sleep(interval),
             Ok(false) => return Err(format!("waited {timeout:?} for {what}")),
             Err(cause) => return Err(format!("waited {timeout:?} for {what}: {cause}")),
         }
@@ -201,14 +196,4 @@ pub(super) fn wait(what: &str, timeout: Duration, condition: impl Fn() -> Result
 
 pub(super) fn report(line: &str) -> Result<(), String> {
     super::print(&format!("{line}\n"))
-}
-
-/// The script drives Chromium, and starts its cluster as the browser tests do.
-fn console_cost(run: &Run) -> Result<(), String> {
-    let Options { binary, round_seconds, nodes, serve_flags, .. } = run.options;
-    let binary = absolute(binary).map_err(|cause| format!("{}: {cause}", binary.display()))?;
-    let mut command = Command::new("node");
-    command.arg(console::install(run.root, &run.data)?.join("console_cost.js")).env("SINEW_TEST_BINARY", binary);
-    command.args([round_seconds.unwrap_or(20.0).to_string(), nodes.to_string()]).args(serve_flags.split_whitespace());
-    run_command(&mut command)
 }

@@ -62,10 +62,10 @@ fn measure_all(run: &Run, selected: &[&Operation], bytes: u64, folder: &Path) ->
     let mut data = Data::new(bytes)?;
     report(&format!("{} keys, {} MB of live data\n", data.keys, data.bytes / 1_000_000))?;
     report(&meter::header())?;
-    for operations in selected.chunk_by(|a, b| a.members == b.members && a.compression == b.compression) {
+    for operations in selected.chunk_by(|a, b| a.compression == b.compression) {
         data.compression = operations[0].compression;
         clear(folder)?;
-        let mut store = Store::load(run, &data, folder, operations[0].members)?;
+        let mut store = Store::load(run, &data, folder)?;
         operations.iter().try_for_each(|operation| store.measure(operation))?;
     }
     Ok(())

@@ -18,8 +18,6 @@ pub(super) const NAME: &str = "console";
 pub(crate) const PACKAGES: Tool = Tool::new(NAME, &[Packages::NpmProject(TESTS)]);
 pub(crate) const PAGES: &str = "crates/server/api_server/console";
 pub(crate) const TESTS: &str = "tests/console";
-/// The script of `cargo xtask bench console`, which uses the support code of the tests.
-pub(crate) const BENCHMARK: &str = "xtask/src/bench/console_cost.js";
 
 /// Runs the script `test` of `tests/console/package.json`.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
@@ -31,10 +29,10 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
 }
 
 /// Installs the packages below `work`, and returns a directory there with a copy of the sources.
-pub(crate) fn install(root: &Path, work: &Path) -> Result<PathBuf, String> {
+fn install(root: &Path, work: &Path) -> Result<PathBuf, String> {
     let folder = PACKAGES.install(work)?.join("sources");
     clear(&folder)?;
-    let sources = [root.join(TESTS).join("."), root.join(PAGES), root.join(BENCHMARK)];
+    let sources = [root.join(TESTS).join("."), root.join(PAGES)];
     run_command(Command::new("cp").arg("-R").args(sources).arg(&folder))?;
     Ok(folder)
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use super::tree::{has_extension, read, write};
 use super::{Linter, Tree};
 use crate::cluster::clear;
-use crate::conformance::console::{BENCHMARK, PACKAGES, PAGES, TESTS};
+use crate::conformance::console::{PACKAGES, PAGES, TESTS};
 
 const EXTENSIONS: [&str; 6] = ["js", "mjs", "cjs", "ts", "mts", "cts"];
 const SETTINGS: [&str; 4] = ["package.json", "eslint.config.js", "tsconfig.json", "tsconfig.scripts.json"];
@@ -66,8 +66,6 @@ fn path_in_copy(file: &Path) -> Option<PathBuf> {
         Some(test.into())
     } else if let Ok(page) = file.strip_prefix(PAGES) {
         Some(Path::new("console").join(page))
-    } else if file == Path::new(BENCHMARK) {
-        file.file_name().map(PathBuf::from)
     } else {
         has_extension(file, &EXTENSIONS).then(|| Path::new("scripts").join(file))
     }

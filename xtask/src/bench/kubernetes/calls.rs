@@ -12,9 +12,8 @@ use serde_json::{Value, json};
 
 use super::api_server::{ApiServer, NAMESPACES};
 use crate::bench::figures::median;
-use crate::bench::ranges::{HASHED, ORDERED};
-use crate::bench::scenario::{Run, TIMEOUT, report, wait};
-use crate::bench::side::cpu_us;
+use crate::bench::meter::cpu_us;
+use crate::bench::scenario::{HASHED, Run, TIMEOUT, report, wait};
 use crate::cluster::Process;
 use crate::deployment::{Deployment, Setup};
 use Kind::{ConfigMap, Lease};
@@ -24,6 +23,7 @@ const CLIENTS: usize = 8;
 const CALLS_PER_SECOND: f64 = 160.0;
 /// Two thirds of the objects are `ConfigMap`s.
 const OBJECTS: usize = 3000;
+const ORDERED: &str = "--replication-factor=3";
 const RANGES: usize = 16;
 const WATCHES: [Kind; 4] = [ConfigMap, ConfigMap, Lease, Lease];
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
@@ -63,10 +63,10 @@ pub(super) fn costs(run: &Run) -> Result<(), String> {
     for _ in 0..run.rounds(3) {
         rounds.push(stores.iter_mut().map(|store| store.measure(seconds)).collect::<Result<Vec<_>, _>>()?);
     }
-    let totals = || stores.iter().map(|store| cpu_us(&store.deployment.cluster)).collect::<Result<Vec<_>, _>>();
-    let before = totals()?;
+    let totals = || stores.iter().map(|store| cpu_us(store.deployment.cluster.pids())).collect::<Vec<_>>();
+    let before = totals();
     thread::sleep(IDLE_PERIOD);
-    let after = totals()?;
+    let after = totals();
     for (at, store) in stores.iter().enumerate() {
         let mut ratios: Vec<f64> = rounds.iter().map(|round| round[at][0] / round[0][0]).collect();
         let (ratio, least, most) = (median(&mut ratios), ratios[0], ratios[ratios.len() - 1]);
@@ -159,7 +159,7 @@ impl Store {
     fn measure(&mut self, seconds: f64) -> Result<[f64; 2], String> {
         let calls = (seconds * CALLS_PER_SECOND / CLIENTS as f64).ceil() as usize * CLIENTS;
         let requests_before = self.requests()?;
-        let (before_us, started) = (cpu_us(&self.deployment.cluster)?, Instant::now());
+        let (before_us, started) = (cpu_us(self.deployment.cluster.pids()), Instant::now());
         self.in_parallel(|client| {
             (client.number..calls).step_by(CLIENTS).try_for_each(|nth| {
                 thread::sleep(Duration::from_secs_f64(nth as f64 / CALLS_PER_SECOND).saturating_sub(started.elapsed()));
@@ -167,7 +167,7 @@ impl Store {
                 client.call(verb, kind)
             })
         })?;
-        let used_us = cpu_us(&self.deployment.cluster)? - before_us;
+        let used_us = cpu_us(self.deployment.cluster.pids()) - before_us;
         for (kind, log) in WATCHES.into_iter().zip(&self.event_logs) {
             let writes: usize = self.clients.iter().map(|client| client.writes[kind as usize]).sum();
             wait(&format!("{writes} events in {}", log.display()), TIMEOUT, || {

@@ -16,7 +16,6 @@ use super::data::{Compression, Data, prefix};
 use super::meter::{self, Costs, Counters, MEMBERS};
 use super::{POLL_INTERVAL, check_signal, sleep, wait};
 use crate::bench::figures::number;
-use crate::bench::format_number;
 use crate::bench::scenario::{Run, items, metrics, report};
 use crate::cluster::{Cluster, Process, clear, free_ports};
 use crate::http::get;
@@ -36,10 +35,8 @@ const IDLE_BYTES_MAX: u64 = 2_000_000;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// At this pace, the history between two compactions is 5 % of the data.
 const OVERWRITE_SECONDS: f64 = 600.0;
-const GETS: u64 = 1000;
 const PAGE_KEYS: u64 = 500;
 const UNRELATED_WRITES: u64 = 3000;
-const MISSED_BYTES: u64 = 100_000_000;
 /// How long the checked load continues once a new member serves reads.
 const JOINED_PERIOD: Duration = Duration::from_secs(10);
 /// The time between the start of `defrag` and SIGTERM.
@@ -53,7 +50,6 @@ pub(in crate::bench) struct Operation {
     pub(super) disk_factor: u64,
     /// The operation that must run just before.
     pub(super) follows: Option<&'static str>,
-    pub(super) members: usize,
     pub(super) compression: Compression,
     measure: fn(&mut Store) -> Result<(), String>,
 }
@@ -63,19 +59,15 @@ pub(in crate::bench) const OPERATIONS: &[Operation] = &[
     // Every store is loaded, and prints that row.
     Operation::new("load", 2, |_| Ok(())),
     Operation::new("restore", 3, restore),
-    Operation::new("get", 3, get_keys).after("restore"),
-    Operation::new("last-key", 2, last_key),
     Operation::new("hashkv", 2, |store| store.measure_command("hashkv", "endpoint hashkv")),
     Operation::new("backup", 5, backup),
     Operation::new("extract", 7, extract).after("backup"),
     Operation::new("overwrite", 3, overwrite),
     Operation::new("page", 3, page).after("overwrite"),
     Operation::new("defrag", 3, defrag),
-    Operation::new("physical", 3, physical),
     Operation::new("stop", 3, stop),
     Operation::new("delete", 3, delete),
     Operation::new("split", 5, split),
-    Operation { members: 3, ..Operation::new("catch-up", 7, catch_up) },
     Operation { compression: Compression::Tenfold, ..Operation::new("join", 2, join) },
 ];
 
@@ -89,7 +81,7 @@ pub(super) struct Store<'a> {
 
 impl Operation {
     const fn new(name: &'static str, disk_factor: u64, measure: fn(&mut Store) -> Result<(), String>) -> Self {
-        Self { name, disk_factor, follows: None, members: 1, compression: Compression::Twofold, measure }
+        Self { name, disk_factor, follows: None, compression: Compression::Twofold, measure }
     }
 
     const fn after(self, name: &'static str) -> Self {
@@ -98,13 +90,12 @@ impl Operation {
 }
 
 impl<'a> Store<'a> {
-    pub(super) fn load(run: &'a Run, data: &'a Data, folder: &Path, members: usize) -> Result<Self, String> {
+    pub(super) fn load(run: &'a Run, data: &'a Data, folder: &Path) -> Result<Self, String> {
         let folder = folder.canonicalize().map_err(|cause| format!("{}: {cause}", folder.display()))?;
-        let cluster = Cluster::start(&run.options.binary, &folder.join(MEMBERS), members, &SERVE, false)?;
+        let cluster = Cluster::start(&run.options.binary, &folder.join(MEMBERS), 1, &SERVE, false)?;
         let mut store = Self { run, data, folder, cluster };
         let costs = store.serving(|store| store.client().fill(data, 0..data.keys).and_then(|()| wait_until_idle()))?;
-        let result = written_per(&costs, data.bytes * members as u64, "replicated");
-        store.report("load", &costs, &format!("{result}; members: {members}"))?;
+        store.report("load", &costs, &written_per(&costs, data.bytes, "loaded"))?;
         Ok(store)
     }
 
@@ -149,14 +140,11 @@ impl<'a> Store<'a> {
     fn measure_range(&mut self, name: &str, request: &Value, numbers: &[u64]) -> Result<(), String> {
         let mut response = Value::Null;
         let costs = self.serving(|store| store.client().call("kv/range", request).map(|body| response = body))?;
-        self.check_keys(&response, numbers)?;
-        self.report(name, &costs, &format!("keys returned: {}", numbers.len()))
-    }
-
-    fn check_keys(&self, response: &Value, numbers: &[u64]) -> Result<(), String> {
         let found = items(&response["kvs"]).filter_map(|pair| pair["key"].as_str());
-        let is_right = found.eq(numbers.iter().map(|number| self.encoded_key(*number)));
-        if is_right { Ok(()) } else { Err(format!("the response does not have the keys {numbers:?}")) }
+        if !found.eq(numbers.iter().map(|number| self.encoded_key(*number))) {
+            return Err(format!("the response does not have the keys {numbers:?}"));
+        }
+        self.report(name, &costs, &format!("keys returned: {}", numbers.len()))
     }
 
     fn encoded_key(&self, number: u64) -> String {
@@ -219,23 +207,6 @@ fn restore(store: &mut Store) -> Result<(), String> {
     fs::remove_file(&snapshot).map_err(|cause| format!("removing {}: {cause}", snapshot.display()))
 }
 
-fn get_keys(store: &mut Store) -> Result<(), String> {
-    let get = |store: &Store, number| {
-        check_signal()?;
-        store.check_keys(&store.client().call("kv/range", &json!({ "key": store.encoded_key(number) }))?, &[number])
-    };
-    // A member samples its tables after a start.
-    wait_until_idle()?;
-    let costs = store.serving(|store| (0..GETS).try_for_each(|_| get(store, store.data.random_number())))?;
-    let kilobytes = format_number(costs.counters.read_bytes as f64 / GETS as f64 / 1e3);
-    store.report("get", &costs, &format!("{kilobytes} kB read per get"))
-}
-
-fn last_key(store: &mut Store) -> Result<(), String> {
-    let request = range_request("pods", json!({ "limit": 1, "sort_order": "DESCEND", "sort_target": "KEY" }));
-    store.measure_range("last-key", &request, &[store.data.numbers("pods").end - 1])
-}
-
 /// Measures the first snapshot. The archive then gets some changes, for `extract` to replay.
 fn backup(store: &mut Store) -> Result<(), String> {
     let (archive, port, mut process) = (store.file("archive"), free_ports(1)?[0], None);
@@ -290,15 +261,6 @@ fn defrag(store: &mut Store) -> Result<(), String> {
     store.measure_command("defrag", "defrag")
 }
 
-/// The first compaction removes all garbage, and the second follows a single put.
-fn physical(store: &mut Store) -> Result<(), String> {
-    let client = store.client();
-    let arguments = || client.put_small(0).map(|revision| format!("compaction --physical {revision}"));
-    store.execute(&arguments()?)?;
-    wait_until_idle()?;
-    store.measure_command("physical", &arguments()?)
-}
-
 /// Measures the time from SIGTERM to the exit.
 fn stop(store: &mut Store) -> Result<(), String> {
     store.make_garbage()?;
@@ -343,22 +305,6 @@ fn split(store: &mut Store) -> Result<(), String> {
     let partitions = number(&store.run.json(&store.cluster.endpoints(), "status")?, "/partitions")?;
     let written = written_per(&costs, store.data.bytes, "replicated");
     store.report("split", &costs, &format!("{written}; {partitions} partitions after {:.0?}", busy_at - started))
-}
-
-/// Measures the return of a follower that was stopped during some overwrites.
-fn catch_up(store: &mut Store) -> Result<(), String> {
-    let is_second_leader = metrics(store.cluster.http_ports()[1], ["etcd_server_is_leader"])? == [1.0];
-    let follower = if is_second_leader { 2 } else { 1 };
-    store.stop_member(follower)?;
-    let missed_bytes = store.client().overwrite(store.data, MISSED_BYTES, Duration::ZERO)?;
-    wait_until_idle()?;
-    let (started, mut absence) = (Instant::now(), Duration::ZERO);
-    let costs = store.serving(|store| {
-        store.restart_member(follower)?;
-        absence = started.elapsed();
-        wait_until_idle()
-    })?;
-    store.report("catch-up", &costs, &format!("missed {} MB; serves after {absence:.1?}", missed_bytes / 1_000_000))
 }
 
 /// Measures the addition of a second member under the load of `sinew check cluster`, and then compares the members.
