@@ -6,7 +6,7 @@
 //! ```
 //! Two levels are enough for the ten thousand keys or so of a buffer. The expensive part of a search is fetching keys
 //! from memory to compare them. So an entry carries a hint, the eight bytes after the common prefix, which decides most
-//! comparisons.
+//! comparisons. Keys of several directories have a short common prefix, so a leaf whose hints tie uses its own.
 //!
 //! Keys that are not searched at first can be added unsorted and sorted later, all together, which takes a fraction of
 //! the time.
@@ -33,7 +33,10 @@ pub(super) struct Entry {
 
 #[derive(Debug)]
 struct Leaf {
+    /// Its hint follows the prefix of all keys.
     floor: Entry,
+    /// The entries have at least this many bytes in common, and their hints follow those.
+    prefix_bytes: usize,
     entries: Vec<Entry>,
 }
 
@@ -63,6 +66,63 @@ fn hint(rest: &[u8]) -> u64 {
     }
 }
 
+fn common_bytes(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// Compares entries with a key. Both have the same first `prefix_bytes`, which the hints follow.
+fn order_to<'a>(arena: &'a Arena, key: &'a [u8], prefix_bytes: usize) -> impl Fn(&Entry) -> Ordering + 'a {
+    let rest = &key[prefix_bytes..];
+    let wanted = hint(rest);
+    // Of keys of one length the hint may be the whole rest: then nothing has to be fetched.
+    let whole = rest.len() <= size_of_val(&wanted);
+    move |entry| match entry.hint.cmp(&wanted) {
+        Ordering::Equal if whole && entry.key.len() == key.len() => Ordering::Equal,
+        Ordering::Equal => arena.get(entry.key)[prefix_bytes..].cmp(rest),
+        order => order,
+    }
+}
+
+impl Leaf {
+    /// Where a key is or belongs, whose first `known_bytes` are those of all entries.
+    fn search(&self, arena: &Arena, key: &[u8], known_bytes: usize) -> Result<usize, usize> {
+        if self.prefix_bytes > known_bytes {
+            let prefix = &arena.get(self.entries[0].key)[..self.prefix_bytes];
+            if !key.starts_with(prefix) {
+                return Err(if key < prefix { 0 } else { self.entries.len() });
+            }
+        }
+        self.entries.binary_search_by(order_to(arena, key, self.prefix_bytes))
+    }
+
+    /// Shortens the prefix for a new key, whose first `known_bytes` are those of all entries.
+    fn admit(&mut self, arena: &Arena, key: &[u8], known_bytes: usize) {
+        if self.prefix_bytes > known_bytes {
+            let common = common_bytes(&arena.get(self.entries[0].key)[..self.prefix_bytes], key);
+            self.set_prefix(arena, common);
+        }
+    }
+
+    /// Extends the prefix if the hints do not tell the entries apart.
+    fn maybe_extend_prefix(&mut self, arena: &Arena) {
+        if let [first, .., last] = &self.entries[..]
+            && self.entries.array_windows().any(|[one, next]| one.hint == next.hint)
+        {
+            self.set_prefix(arena, common_bytes(arena.get(first.key), arena.get(last.key)));
+        }
+    }
+
+    fn set_prefix(&mut self, arena: &Arena, prefix_bytes: usize) {
+        if prefix_bytes == self.prefix_bytes {
+            return;
+        }
+        self.prefix_bytes = prefix_bytes;
+        for entry in &mut self.entries {
+            entry.hint = hint(&arena.get(entry.key)[prefix_bytes..]);
+        }
+    }
+}
+
 impl SortedKeys {
     /// Where the key is, or where it belongs.
     pub(super) fn search(&self, arena: &Arena, key: &[u8]) -> Result<Position, Position> {
@@ -72,26 +132,14 @@ impl SortedKeys {
             return Err(if all_above { (0, 0) } else { self.end() });
         }
         let Some(last) = self.leaves.len().checked_sub(1) else { return Err((0, 0)) };
-        let (rest, wanted) = (&key[skip..], hint(&key[skip..]));
-        // Of keys of one length the hint may be the whole rest: then nothing has to be fetched.
-        let whole = rest.len() <= size_of_val(&wanted);
-        let order = |entry: &Entry| match entry.hint.cmp(&wanted) {
-            Ordering::Equal if whole && entry.key.len() == key.len() => Ordering::Equal,
-            Ordering::Equal => arena.get(entry.key)[skip..].cmp(rest),
-            order => order,
-        };
         // Keys that arrive in order go behind the last one.
         let newest = self.leaves[last].entries.last().expect("no leaf is empty");
-        if order(newest) == Ordering::Less {
+        if arena.get(newest.key) < key {
             return Err((last, self.leaves[last].entries.len()));
         }
+        let order = order_to(arena, key, skip);
         let leaf = self.leaves[1..].partition_point(|leaf| order(&leaf.floor) != Ordering::Greater);
-        let entries = &self.leaves[leaf].entries;
-        let slot = entries.partition_point(|entry| order(entry) == Ordering::Less);
-        match entries.get(slot) {
-            Some(entry) if order(entry) == Ordering::Equal => Ok((leaf, slot)),
-            _ => Err((leaf, slot)),
-        }
+        self.leaves[leaf].search(arena, key, skip).map(|slot| (leaf, slot)).map_err(|slot| (leaf, slot))
     }
 
     fn end(&self) -> Position {
@@ -115,12 +163,12 @@ impl SortedKeys {
             self.prefix = arena.get(key).to_vec();
         }
         self.shorten_prefix(arena, arena.get(key));
-        let entry = Entry { hint: hint(&arena.get(key)[self.prefix.len()..]), key, newest };
-        let (leaf, slot) = self.split_if_full(at, entry);
-        let entries = &mut self.leaves[leaf].entries;
-        let before = entries.capacity();
-        entries.insert(slot, entry);
-        self.capacity += entries.capacity() - before;
+        let (leaf, slot) = self.split_if_full(arena, at, key);
+        let leaf = &mut self.leaves[leaf];
+        leaf.admit(arena, arena.get(key), self.prefix.len());
+        let before = leaf.entries.capacity();
+        leaf.entries.insert(slot, Entry { hint: hint(&arena.get(key)[leaf.prefix_bytes..]), key, newest });
+        self.capacity += leaf.entries.capacity() - before;
     }
 
     /// Adds a key, new or not, that becomes visible only with [`Self::settle`].
@@ -159,33 +207,39 @@ impl SortedKeys {
     }
 
     /// Splits a full leaf, and returns the adjusted position.
-    fn split_if_full(&mut self, (leaf, slot): Position, entry: Entry) -> Position {
+    fn split_if_full(&mut self, arena: &Arena, (leaf, slot): Position, key: Piece) -> Position {
+        let skip = self.prefix.len();
+        let floor = |key| Entry { hint: hint(&arena.get(key)[skip..]), key, newest: 0 };
         if self.leaves.is_empty() {
-            self.leaves.push(Leaf { floor: entry, entries: Vec::new() });
+            self.leaves.push(Leaf { floor: floor(key), prefix_bytes: skip, entries: Vec::new() });
         }
         if self.leaves[leaf].entries.len() < LEAF_ENTRIES {
             return (leaf, slot);
         }
         // Behind the last key the old leaf stays full: keys that arrive in order leave no gaps.
         let cut = if (leaf, slot) == self.end() { LEAF_ENTRIES } else { LEAF_ENTRIES / 2 };
+        let old = &mut self.leaves[leaf];
         let mut entries = Vec::with_capacity(LEAF_ENTRIES);
-        entries.extend(self.leaves[leaf].entries.drain(cut..));
+        entries.extend(old.entries.drain(cut..));
         self.capacity += entries.capacity();
-        let floor = entries.first().copied().unwrap_or(entry);
-        self.leaves.insert(leaf + 1, Leaf { floor, entries });
+        let mut new = match entries.first() {
+            Some(first) => Leaf { floor: floor(first.key), prefix_bytes: old.prefix_bytes, entries },
+            None => Leaf { floor: floor(key), prefix_bytes: skip, entries },
+        };
+        old.maybe_extend_prefix(arena);
+        new.maybe_extend_prefix(arena);
+        self.leaves.insert(leaf + 1, new);
         if slot < cut || (slot == cut && cut < LEAF_ENTRIES) { (leaf, slot) } else { (leaf + 1, slot - cut) }
     }
 
     fn shorten_prefix(&mut self, arena: &Arena, key: &[u8]) {
-        let common = self.prefix.iter().zip(key).take_while(|(ours, new)| ours == new).count();
+        let common = common_bytes(&self.prefix, key);
         if common == self.prefix.len() {
             return;
         }
         self.prefix.truncate(common);
         for leaf in &mut self.leaves {
-            for entry in std::iter::once(&mut leaf.floor).chain(&mut leaf.entries) {
-                entry.hint = hint(&arena.get(entry.key)[common..]);
-            }
+            leaf.floor.hint = hint(&arena.get(leaf.floor.key)[common..]);
         }
     }
 
@@ -369,6 +423,19 @@ mod tests {
             replaced.sort_unstable();
             prop_assert_eq!(replaced, expected);
         }
+    }
+
+    #[test]
+    fn a_key_of_another_directory_leaves_the_hints_of_the_others_distinct() {
+        let (mut arena, mut sorted) = (arena(), SortedKeys::default());
+        let pods = (0..1000).map(|number| format!("/registry/pods/default/{:04}", number * 7 % 1000));
+        for key in ["/compacted".to_owned()].into_iter().chain(pods) {
+            let at = sorted.search(&arena, key.as_bytes()).expect_err("a new key");
+            let piece = arena.push(key.as_bytes());
+            sorted.insert(&arena, at, piece, 0);
+        }
+        let is_distinct = |leaf: &Leaf| leaf.entries.is_sorted_by(|one, next| one.hint < next.hint);
+        assert!(sorted.leaves[1..].iter().all(is_distinct), "{sorted:?}");
     }
 
     #[test]
