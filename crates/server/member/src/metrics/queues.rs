@@ -200,7 +200,8 @@ mod tests {
         let queues = Queues::default();
         queues.set(vec![backlog(2, 1500), backlog(3, 500)], Clauses::default());
         let mut out = String::new();
-        queues.write(&mut out, Names::Hidden);
+        queues.write_backlogs(&mut out, Names::Hidden);
+        queues.write_runs(&mut out, Names::Hidden);
         let expected = [
             r#"sinew_queue_tasks{state="ready"} 5"#,
             r#"sinew_queue_tasks{state="delayed"} 0"#,

@@ -120,7 +120,7 @@ impl Leases {
             };
             Ok((mvcc::state(view)?.revision, keys))
         };
-        self.blocking.read(ReadView::Meta, read).await?
+        self.blocking.read_mostly_small(ReadView::Meta, read).await?
     }
 
     /// Lists all leases. As in etcd, this reads the local state, and works without a leader.
@@ -130,8 +130,7 @@ impl Leases {
             self.node.read_point(OnLearner::Serve).await?;
         }
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
-        // There may be millions, so this is a large read.
-        let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;
+        let leases = self.blocking.read_mostly_small(ReadView::Meta, mvcc::leases).await??;
         let revision = self.state.stores.revision()?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         Ok((revision, leases))

@@ -151,6 +151,19 @@ impl BlockingReads {
         let stores = Arc::clone(&self.stores);
         self.run(move || read_in(&stores, &view, read)).await
     }
+
+    /// Like [`Self::read`], but first tries it on this thread, which saves two wake-ups if it scans little.
+    pub(crate) async fn read_mostly_small<T: Send + 'static>(
+        &self,
+        view: ReadView,
+        read: impl Fn(&dyn View) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let inline = read_in(&self.stores, &view, |view| ScanLimit::BRIEF.apply(|| read(view)));
+        match inline {
+            Some(result) => Ok(result),
+            None => self.read(view, read).await,
+        }
+    }
 }
 
 impl Deref for BlockingReads {
