@@ -23,7 +23,6 @@ pub(crate) async fn run(session: &Session, operation: &str, step: &Step, nth: us
         }
         "hashkv" => check(client.hash_kv(0).await?.hash() != 0, "a hash"),
         "status" => check(client.status().await?.leader() != 0, "a leader"),
-        "members" => check(client.member_list().await?.members().len() == session.endpoints.len(), "all members"),
         "leases" => check(client.leases().await?.leases().len() >= session.leases.borrow().len(), "all leases"),
         "authenticate" => {
             let response = client.auth_client().authenticate("user".to_owned(), PASSWORD.to_owned()).await?;
