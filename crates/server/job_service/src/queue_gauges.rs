@@ -142,13 +142,15 @@ async fn recount(
     record: &JobRecord,
     earlier: Option<Counted>,
 ) -> Result<Counted, Error> {
-    let is_quiet = match earlier {
-        Some(counted) if counted.is_current(client, record) => return Ok(counted),
-        Some(counted) => counted.is_at_rest() && counted.changes.is_none(),
-        None => true,
-    };
     // Beyond the member's limit on waits, a queue is counted every time.
-    let changes = if is_quiet { client.wait_for(On::Prefix(keys::queue_prefix(&record.name))).ok() } else { None };
+    let watch = || client.wait_for(On::Prefix(keys::queue_prefix(&record.name))).ok();
+    let changes = match earlier {
+        Some(counted) if counted.is_current(client, record) => return Ok(counted),
+        // A new subscription can wake all waits of the member, so one that exists is kept.
+        Some(counted) if counted.is_at_rest() => counted.changes.or_else(watch),
+        Some(_) => None,
+        None => watch(),
+    };
     let mut counted = Counted { backlog: access.backlog(client, record).await?, defined: record.changed, changes };
     if !counted.is_at_rest() {
         counted.changes = None;
