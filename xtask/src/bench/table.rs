@@ -85,7 +85,7 @@ pub(super) const GROUPS: &[Group] = &[
         client("snapshot-export", "ours utl snapshot export --format=etcd {folder}/snapshot {folder}/export => keys; theirs utl snapshot restore {folder}/snapshot --data-dir={folder}/restored-{nth} => estored").after(&[SAVE]),
         Case::new(Both, "backup-snapshot", "ours spawn ctl backup run {folder}/archive; ours until ctl backup list {folder}/archive -w json => \"snapshots\":1; theirs ctl snapshot save {folder}/snapshot --endpoints={leader} => saved"),
         server("defragment", "grpc defragment").then(HAS_ALL_KEYS),
-        server("compact-little", "grpc compact physical").after(&["grpc put count=100 clients=16"]).then(HAS_ALL_KEYS),
+        server("compact-little", "grpc compact physical").after(&["grpc put; grpc compact physical; grpc put count=100 clients=16"]).then(HAS_ALL_KEYS),
         server("compact-fifth", "grpc compact; sleep 1").after(&["grpc txn count=60~ width=100"]).then(HAS_ALL_KEYS),
         server("compact-deleted", "grpc compact physical").after(&["grpc delete span=24000~"]).then(FILL),
         server("start-empty", "start empty"),
@@ -167,7 +167,7 @@ pub(super) const GROUPS: &[Group] = &[
         client("python-worker", "ours python work width=2000~; theirs python cas count=2000~ clients=64").after(&["ours rust add name=python count=2000~ clients=64"]),
         client("python-add", "ours python add count=100; theirs python put count=100").then("ours python work width=100"),
         client("command-queue-add", "ours 3x ctl queue add commands payload --id=task-{round}-{nth} => task-; theirs 3x ctl put other value => OK").after(&["ours ctl queue create commands => tries"]),
-        Case::new(Idle, "idle-queues", "sleep 5").after(&["ours rust queue name=empty count=200~ clients=16"]),
+        Case::new(Idle, "idle-queues", "sleep 5").after(&["ours rust queue name=empty count=200~ clients=16; sleep 11"]),
     ]),
     timed(RECOMMENDED, group("steady", 40_000, FILL, &[
         server("steady-put", "grpc put clients=64 seconds={seconds}").labelled("put"),
