@@ -79,11 +79,16 @@ impl Repair {
     }
 
     async fn watch_engine(&self) {
-        let MemberState { damage, member_list, stores, .. } = &*self.state;
+        let MemberState { damage, maintenance, member_list, stores, .. } = &*self.state;
         let mut searched = None;
         loop {
+            // Damage that a scrub finds must be reported, even if a snapshot replaces it before the next poll.
+            let scrubbed = maintenance.scrubs.next_end();
             let Some(found) = stores.engine().damage().map(|fault| fault.finding()) else {
-                clock::next_poll(POLL_INTERVAL).await;
+                tokio::select! {
+                    () = clock::next_poll(POLL_INTERVAL) => {}
+                    () = scrubbed => {}
+                }
                 continue;
             };
             error!(damage = found, "found damaged data");

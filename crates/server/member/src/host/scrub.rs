@@ -73,6 +73,13 @@ impl Scrubs {
         result.expect("the sender lives as long as `self`, and serves a request with a result")
     }
 
+    /// Completes when a scrub ends after this call.
+    pub(crate) fn next_end(&self) -> impl Future<Output = ()> + use<> {
+        let mut done = self.done.subscribe();
+        // The sender lives as long as the member.
+        async move { drop(done.changed().await) }
+    }
+
     /// An estimate of the bytes that the running scrub has yet to read.
     pub fn bytes_left(&self) -> u64 {
         self.bytes_left.load(Ordering::Relaxed)
