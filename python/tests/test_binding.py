@@ -131,6 +131,10 @@ def test_gunicorn_shares_a_preloaded_client(tmp_path: Path, pool: ThreadPoolExec
             visits.append(visit(None))
         return bool(visits)
 
+    def has_another_process_served() -> bool:
+        visits.append(visit(None))
+        return len({process for process, _ in visits}) > 1
+
     visits: list[list[str]] = []
     address = next(ADDRESSES)
     (tmp_path / "served.py").write_text(WSGI)
@@ -142,11 +146,12 @@ def test_gunicorn_shares_a_preloaded_client(tmp_path: Path, pool: ThreadPoolExec
             try:
                 wait_until(is_serving)
                 visits += map(visit, range(29))
+                # A gevent worker accepts requests for up to a second after it has reached the limit.
+                wait_until(has_another_process_served)
             finally:
                 gunicorn.send_signal(signal.SIGTERM)
         assert gunicorn.returncode == 0
-        assert len({process for process, _ in visits}) > 1
-        assert len({task for _, task in visits}) == sinew.Counter("served/visits").value(db) == 30
+        assert len({task for _, task in visits}) == sinew.Counter("served/visits").value(db) == len(visits)
 
 
 class CancelledAt:
