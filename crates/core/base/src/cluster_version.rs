@@ -31,6 +31,10 @@ impl ClusterVersion {
     pub const COMPACT_TASKS: Self = Self(7);
     /// Members fetch each other's busiest prefixes of the last hour.
     pub const PREFIX_HISTORY: Self = Self(7);
+    /// The engine stores the header of a large value beside its reference.
+    pub const BLOB_HEADERS: Self = Self(7);
+    /// One message carries several lease requests or their responses, and one call reads several keys.
+    pub const BATCHED_REQUESTS: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

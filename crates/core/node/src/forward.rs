@@ -53,6 +53,10 @@ impl<R> Forwards<R> {
         self.bytes
     }
 
+    pub(crate) fn requests(&self) -> impl Iterator<Item = &R> {
+        self.open.values().map(|forwarded| &forwarded.request)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

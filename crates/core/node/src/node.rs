@@ -319,13 +319,23 @@ impl Node {
                 self.writes.route(turn, partitioned, group, write);
             }
             (PeerMessage::ForwardReply { id, reply: response }, _) => self.writes.on_reply(turn, from, id, response),
-            (PeerMessage::LeaseRequest { id, group, lease, kind, promised }, partitioned) => {
-                let (reply, deadline) = (ReplyTo::Remote(from, id), turn.request_deadline());
-                let request = LeaseRequest { reply, lease, kind, deadline };
-                self.leases.on_request(turn, partitioned.as_deref(), group, request, promised);
+            (PeerMessage::LeaseRequest { id, group, lease, kind }, partitioned) => {
+                let request = LeaseRequest::forwarded(turn, from, (id, lease, kind));
+                self.leases.on_request(turn, partitioned.as_deref(), group, request, None);
             }
-            (PeerMessage::LeaseReply { id, reply: response }, partitioned) => {
-                self.leases.on_reply(turn, partitioned, from, id, response);
+            (PeerMessage::LeaseRequests { promised, requests }, partitioned) => {
+                for request in requests {
+                    let request = LeaseRequest::forwarded(turn, from, request);
+                    self.leases.on_request(turn, partitioned.as_deref(), GroupId::META, request, Some(promised));
+                }
+            }
+            (PeerMessage::LeaseReply { id, reply }, partitioned) => {
+                self.leases.on_reply(turn, partitioned, from, id, reply);
+            }
+            (PeerMessage::LeaseReplies(replies), mut partitioned) => {
+                for (id, reply) in replies {
+                    self.leases.on_reply(turn, partitioned.as_deref_mut(), from, id, reply);
+                }
             }
             (PeerMessage::Understands(version), _) => self.versions.on_announced(turn.now, from, version),
             (PeerMessage::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last }, _) => {

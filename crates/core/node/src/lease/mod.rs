@@ -10,17 +10,21 @@ mod planted;
 mod rounds;
 mod timers;
 
+use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, LeaseId};
+use base::{ClusterVersion, GroupId, Instant, LeaseId, NodeId};
 use kernel::Refusal;
 
-use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
+use crate::protocol::{Effect, LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
 use crate::turn::Turn;
 pub(crate) use rounds::{Confirmation, FinishedRound, Leases, checkpoint, expiry};
 pub use timers::lease_ttl_min_s;
 
 /// The response to a request for a copy in a partition that this node does not hold, or that is retired.
 pub(crate) const NOT_HERE: LeaseReply = LeaseReply::Refused(Refusal::NotLeader(None));
+
+/// A response joins the message to its node if that is among this many last effects.
+const JOINED_EFFECTS_MAX: usize = 64;
 
 /// A lease request that waits for its response.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +36,11 @@ pub(crate) struct LeaseRequest {
 }
 
 impl LeaseRequest {
+    /// A request that another node has just forwarded.
+    pub(crate) fn forwarded(turn: &Turn, from: NodeId, (id, lease, kind): (u64, LeaseId, LeaseRequestKind)) -> Self {
+        Self { reply: ReplyTo::Remote(from, id), lease, kind, deadline: turn.request_deadline() }
+    }
+
     /// Whether it asks for a copy in a partition that a split has replaced. The host must route its write again.
     pub(crate) fn is_for_retired(&self, turn: &Turn) -> bool {
         self.kind.wanted_copy().is_some_and(|(partition, _)| turn.is_retired(partition))
@@ -41,7 +50,7 @@ impl LeaseRequest {
     pub(crate) fn respond(self, turn: &mut Turn, reply: LeaseReply) {
         let ticket = match self.reply {
             ReplyTo::Local(ticket) => ticket,
-            ReplyTo::Remote(node, id) => return turn.send(node, PeerMessage::LeaseReply { id, reply }),
+            ReplyTo::Remote(node, id) => return send_reply(turn, node, id, reply),
         };
         let response = match reply {
             LeaseReply::Times(times) => Response::Lease(Some(times)),
@@ -52,6 +61,26 @@ impl LeaseRequest {
         };
         turn.reply(ticket, response);
     }
+}
+
+/// Whether lease requests and their responses are sent in batches.
+pub(crate) fn sends_batches(turn: &Turn) -> bool {
+    turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::BATCHED_REQUESTS)
+}
+
+fn send_reply(turn: &mut Turn, node: NodeId, id: u64, reply: LeaseReply) {
+    if !sends_batches(turn) {
+        return turn.send(node, PeerMessage::LeaseReply { id, reply });
+    }
+    for effect in turn.effects.iter_mut().rev().take(JOINED_EFFECTS_MAX) {
+        if let Effect::Send(to, PeerMessage::LeaseReplies(replies)) = effect
+            && *to == node
+            && replies.len() < LEASE_BATCH_MAX
+        {
+            return replies.push((id, reply));
+        }
+    }
+    turn.send(node, PeerMessage::LeaseReplies(vec![(id, reply)]));
 }
 
 impl LeaseRequestKind {

@@ -183,6 +183,11 @@ impl Leases {
         self.arrived.extract_if(.., |request| !request.kind.needs_confirmation(|| is_open(request.lease))).collect()
     }
 
+    /// Whether all requests that wait for a leader are for copies.
+    pub(crate) fn wants_only_copies(&self) -> bool {
+        self.arrived.iter().all(|request| request.kind.wanted_copy().is_some())
+    }
+
     pub(crate) fn has_arrived(&self) -> bool {
         !self.arrived.is_empty()
     }

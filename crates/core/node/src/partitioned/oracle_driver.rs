@@ -323,6 +323,11 @@ impl OracleDriver {
         self.oracle.requests_in_flight(group)
     }
 
+    /// See [`OracleTimers::queueing_delay`].
+    pub(crate) const fn queueing_delay(&self) -> Duration {
+        self.timers.queueing_delay()
+    }
+
     pub(super) fn has_waiters(&self) -> bool {
         !self.oracle.is_idle() || !self.gate.is_empty() || !self.settled.is_empty()
     }

@@ -73,7 +73,7 @@ pub enum PeerMessage {
         /// The sender's replica.
         replica: ReplicaId,
     },
-    /// A client's lease request, forwarded to the leader's node.
+    /// A client's lease request, forwarded to the leader's node, below [`ClusterVersion::BATCHED_REQUESTS`].
     LeaseRequest {
         /// Unique for the sender's lifetime, like the id of a [`PeerMessage::Forward`].
         id: u64,
@@ -83,9 +83,6 @@ pub enum PeerMessage {
         lease: LeaseId,
         /// The kind of request.
         kind: LeaseRequestKind,
-        /// The sender's promise in the group, with which the request can confirm its leader. It needs
-        /// [`ClusterVersion::CONDITIONAL_COMMITS`].
-        promised: Option<Ballot>,
     },
     /// The response to [`PeerMessage::LeaseRequest`].
     LeaseReply {
@@ -94,6 +91,15 @@ pub enum PeerMessage {
         /// The result.
         reply: LeaseReply,
     },
+    /// Lease requests of clients, forwarded to the leader of group 0. It needs [`ClusterVersion::BATCHED_REQUESTS`].
+    LeaseRequests {
+        /// The sender's promise in group 0, with which the requests can confirm its leader.
+        promised: Ballot,
+        /// The id, the lease and the kind of each.
+        requests: Vec<(u64, LeaseId, LeaseRequestKind)>,
+    },
+    /// Responses to lease requests, each with the id. It needs [`ClusterVersion::BATCHED_REQUESTS`].
+    LeaseReplies(Vec<(u64, LeaseReply)>),
     /// The sender supports cluster versions up to this one. It is the first message on every connection; see
     /// `VERSIONS`.
     Understands(ClusterVersion),
@@ -241,7 +247,8 @@ const SNAPSHOT_REQUEST: u8 = 21;
 const LINKS: u8 = 22;
 const APPLIED_REQUEST: u8 = 23;
 const APPLIED_REPLY: u8 = 24;
-const CONFIRMING_LEASE_REQUEST: u8 = 25;
+const LEASE_REQUESTS: u8 = 25;
+const LEASE_REPLIES: u8 = 26;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -259,7 +266,10 @@ codec!(enum PeerMessage {
     FORWARD => Forward { id, group, payload },
     FORWARD_REPLY => ForwardReply { id, reply },
     SNAPSHOT_ACK => SnapshotAck { id, next },
+    LEASE_REQUEST => LeaseRequest { id, group, lease, kind },
     LEASE_REPLY => LeaseReply { id, reply },
+    LEASE_REQUESTS => LeaseRequests { promised, requests },
+    LEASE_REPLIES => LeaseReplies(replies),
     ORACLE => Oracle { promised, auth_index, message },
     QUIESCE => Quiesce(idle),
     QUIESCED => Quiesced { accepted, awake },
@@ -291,13 +301,6 @@ codec!(enum PeerMessage {
         put_bytes(out, &encoded);
         put_bytes(out, chunk);
     },
-    Self::LeaseRequest { id, group, lease, kind, promised } => {
-        match promised {
-            Some(promised) => put!(out, CONFIRMING_LEASE_REQUEST, promised),
-            None => out.push(LEASE_REQUEST),
-        }
-        put!(out, id, group, lease, kind);
-    },
     Self::Batch(BatchMessage { id, kind, rest }) => {
         put!(out, BATCH, id, kind);
         out.extend_from_slice(rest);
@@ -317,13 +320,6 @@ codec!(enum PeerMessage {
         last: reader.u8("last chunk flag")? != 0,
         mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
         chunk: reader.read("snapshot chunk")?,
-    },
-    tag @ (LEASE_REQUEST | CONFIRMING_LEASE_REQUEST) => Self::LeaseRequest {
-        promised: if tag == LEASE_REQUEST { None } else { Some(reader.read("promised")?) },
-        id: reader.read("id")?,
-        group: reader.read("group")?,
-        lease: reader.read("lease")?,
-        kind: reader.read("kind")?,
     },
     BATCH => Self::Batch(BatchMessage {
         id: reader.read("id of a batched request")?,
@@ -520,10 +516,11 @@ mod tests {
             (LeaseRequestKind::SubmitCopy { partition: GroupId(9) }, &[5, 9]),
             (LeaseRequestKind::WaitUntilDeleted, &[6]),
         ] {
-            let message =
-                |promised| PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind, promised };
-            check(message(None), &[&[LEASE_REQUEST, 0xac, 0x02, 0, 3], code].concat());
-            check(message(Some(Ballot::new(4, NodeId(1)))), &[&[25, 4, 1, 0xac, 0x02, 0, 3], code].concat());
+            let message = PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind };
+            check(message, &[&[LEASE_REQUEST, 0xac, 0x02, 0, 3], code].concat());
+            let requests = vec![(300, LeaseId(-2), kind)];
+            let message = PeerMessage::LeaseRequests { promised: Ballot::new(4, NodeId(1)), requests };
+            check(message, &[&[25, 4, 1, 1, 0xac, 0x02, 3], code].concat());
         }
         let responses = [
             (LeaseReply::Times(LeaseTimes { ttl_s: 60, remaining_s: 5 }), &[LEASE_REPLY, 7, 1, 120, 10][..]),
@@ -532,6 +529,7 @@ mod tests {
         ];
         for (reply, golden) in responses {
             check(PeerMessage::LeaseReply { id: 7, reply }, golden);
+            check(PeerMessage::LeaseReplies(vec![(7, reply)]), &[&[26, 1], &golden[1..]].concat());
         }
     }
 

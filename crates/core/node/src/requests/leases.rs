@@ -3,13 +3,14 @@
 //!
 //! Invariant: a client gets exactly one response. Its request may be resent on the way, which is harmless.
 
+use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, planted};
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, LeaseId, NodeId};
+use base::{Ballot, GroupId, Index, Instant, LeaseId, NodeId};
 use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
 use crate::forward::{Forwarded, Forwards};
-use crate::group::{Group, Groups};
+use crate::group::{Group, Groups, Pace};
 use crate::lease::{self, Confirmation, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response, Uncertainty};
@@ -20,11 +21,13 @@ use crate::turn::Turn;
 pub(crate) struct LeaseRequests {
     leases: Leases,
     forwards: Forwards<LeaseRequest>,
+    /// Forwarded requests for copies are paced like the writes that need them.
+    copies_pace: Pace,
 }
 
 impl LeaseRequests {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { leases: Leases::default(), forwards: Forwards::new(seed) }
+        Self { leases: Leases::default(), forwards: Forwards::new(seed), copies_pace: Pace::of_writes() }
     }
 
     pub(crate) fn on_loaded(
@@ -98,6 +101,8 @@ impl LeaseRequests {
             request.respond(turn, NOT_HERE);
         } else if !self.leases.arrive(request, confirmation(turn, request, promised)) {
             request.respond(turn, LeaseReply::Refused(Refusal::Overloaded));
+        } else if request.kind.wanted_copy().is_some() {
+            self.copies_pace.wait(turn.now);
         }
     }
 
@@ -155,14 +160,20 @@ impl LeaseRequests {
         let mut about_copies = Vec::new();
         match meta.role() {
             Role::Leader => {
+                self.copies_pace.suspend();
                 if partitioned.is_some() {
                     about_copies = self.leases.take_immediate();
                 }
                 about_copies.extend(self.lead(turn));
             }
             // Until its epoch start is applied, it can neither serve nor refuse a request.
-            Role::LeaderElect => {}
-            Role::Follower | Role::PreCandidate | Role::Candidate => self.forward(turn, meta.replica.leader()),
+            Role::LeaderElect => self.copies_pace.suspend(),
+            Role::Follower | Role::PreCandidate | Role::Candidate => {
+                let (leader, promised) = (meta.replica.leader(), meta.replica.ballot());
+                if !self.waits_for_more(turn.now, partitioned.as_deref()) {
+                    self.forward(turn, leader, promised);
+                }
+            }
         }
         match partitioned {
             Some(Partitioned { lease_copies, transactions, oracle, .. }) => {
@@ -210,22 +221,48 @@ impl LeaseRequests {
         about_copies
     }
 
+    /// Whether the requests wait until further ones can share their message. Only those for copies do.
+    fn waits_for_more(&mut self, now: Instant, partitioned: Option<&Partitioned>) -> bool {
+        let Some(partitioned) = partitioned else { return false };
+        if self.copies_pace.is_at_rest() {
+            return false;
+        }
+        if self.forwards.requests().all(|request| request.kind.wanted_copy().is_none()) {
+            self.copies_pace.finish(now);
+        }
+        self.copies_pace.spacing = partitioned.oracle.queueing_delay();
+        self.copies_pace.due().is_some_and(|due| now < due) && self.leases.wants_only_copies()
+    }
+
     /// Forwards the requests of local clients to the leader if it is reachable, and parks them otherwise.
-    fn forward(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    fn forward(&mut self, turn: &mut Turn, leader: Option<NodeId>, promised: Ballot) {
         let (group, leader) = (GroupId::META, leader.filter(|leader| *leader != turn.config.id));
-        let meta = turn.groups.get(group).filter(|meta| meta.version >= ClusterVersion::CONDITIONAL_COMMITS);
-        let promised = meta.map(|meta| meta.replica.ballot());
+        let reachable = leader.filter(|leader| turn.peers.is_connected(*leader));
+        let mut requests = Vec::new();
         for request in self.leases.take_arrived() {
-            match (request.reply, leader.filter(|leader| turn.peers.is_connected(*leader))) {
+            match (request.reply, reachable) {
                 _ if request.is_for_retired(turn) => request.respond(turn, NOT_HERE),
                 (ReplyTo::Remote(..), _) => request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(leader))),
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =
                         self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
-                    let LeaseRequest { lease, kind, .. } = request;
-                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease, kind, promised });
+                    requests.push((id, request.lease, request.kind));
                 }
                 (ReplyTo::Local(_), None) => self.leases.park(request),
+            }
+        }
+        match requests.iter().filter(|(.., kind)| kind.wanted_copy().is_some()).count() {
+            0 => self.copies_pace.suspend(),
+            copies => self.copies_pace.start(turn.now, copies),
+        }
+        let Some(node) = reachable else { return };
+        if lease::sends_batches(turn) {
+            for batch in requests.chunks(LEASE_BATCH_MAX) {
+                turn.send(node, PeerMessage::LeaseRequests { promised, requests: batch.to_vec() });
+            }
+        } else {
+            for (id, lease, kind) in requests {
+                turn.send(node, PeerMessage::LeaseRequest { id, group, lease, kind });
             }
         }
     }
@@ -239,7 +276,7 @@ impl LeaseRequests {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.leases.next_deadline()
+        self.leases.next_deadline().into_iter().chain(self.copies_pace.due()).min()
     }
 
     /// When a lease expires by this node's timer.

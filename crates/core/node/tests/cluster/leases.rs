@@ -76,6 +76,21 @@ fn a_lease_that_nobody_renews_ends_with_its_keys_on_every_node() {
 }
 
 #[test]
+fn the_renewals_of_one_round_get_their_responses_in_one_message() {
+    let mut cluster = Cluster::new(3);
+    let follower = cluster.follower();
+    cluster.grant(follower, LEASE, 5);
+    cluster.sent.clear();
+    let renewal = || Request::Lease { group: GROUP, lease: LEASE, kind: LeaseRequestKind::KeepAlive };
+    let tickets: Vec<_> = (0..20).map(|_| cluster.request(follower, renewal())).collect();
+    for ticket in tickets {
+        assert!(matches!(cluster.finished(follower, ticket), Completion::Node(Response::Lease(Some(_)))));
+    }
+    let is_response = |message: &&PeerMessage| matches!(message, PeerMessage::LeaseReplies(_));
+    assert_eq!(cluster.sent.iter().filter(is_response).count(), 2, "the first renewal begins a round alone");
+}
+
+#[test]
 fn renewals_through_any_node_keep_a_lease() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

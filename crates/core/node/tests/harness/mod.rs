@@ -69,10 +69,18 @@ fn as_it_travels(message: PeerMessage) -> PeerMessage {
         PeerMessage::ForwardReply { id, reply: ForwardResult::Refused(Refusal::NotLeader(_)) } => {
             PeerMessage::ForwardReply { id, reply: ForwardResult::Refused(Refusal::NotLeader(None)) }
         }
-        PeerMessage::LeaseReply { id, reply: LeaseReply::Refused(Refusal::NotLeader(_)) } => {
-            PeerMessage::LeaseReply { id, reply: LeaseReply::Refused(Refusal::NotLeader(None)) }
+        PeerMessage::LeaseReply { id, reply } => PeerMessage::LeaseReply { id, reply: without_leader(reply) },
+        PeerMessage::LeaseReplies(replies) => {
+            PeerMessage::LeaseReplies(replies.into_iter().map(|(id, reply)| (id, without_leader(reply))).collect())
         }
         message => message,
+    }
+}
+
+fn without_leader(reply: LeaseReply) -> LeaseReply {
+    match reply {
+        LeaseReply::Refused(Refusal::NotLeader(_)) => LeaseReply::Refused(Refusal::NotLeader(None)),
+        reply => reply,
     }
 }
 

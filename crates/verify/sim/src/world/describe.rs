@@ -26,6 +26,8 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("request {id:x} for lease {:x}: {kind:?}", lease.0)
         }
         PeerMessage::LeaseReply { id, reply } => format!("response {id:x}: {reply:?}"),
+        PeerMessage::LeaseRequests { requests, .. } => format!("lease requests {requests:x?}"),
+        PeerMessage::LeaseReplies(replies) => format!("responses {replies:x?}"),
         PeerMessage::AppliedRequest { group } => format!("{group} is stuck"),
         PeerMessage::AppliedReply { group, applied } => format!("{group} has applied {applied}"),
         PeerMessage::Host(word) => format!("host message {word:x}"),

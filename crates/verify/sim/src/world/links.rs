@@ -42,6 +42,8 @@ impl World<'_> {
             | PeerMessage::SnapshotRequest { .. }
             | PeerMessage::LeaseRequest { .. }
             | PeerMessage::LeaseReply { .. }
+            | PeerMessage::LeaseRequests { .. }
+            | PeerMessage::LeaseReplies(_)
             | PeerMessage::Oracle { .. }
             | PeerMessage::Holder(_)
             | PeerMessage::Report(_)

@@ -122,6 +122,7 @@ impl LeaseCopies {
         self.propagation.on_stalled(&transactions.take_stalled());
         if self.is_busy() {
             self.serve_requests(turn, leases);
+            self.notes.set_spacing(oracle.queueing_delay());
             self.propose_notes(turn, leases);
             self.propagate_ends(turn, transactions, oracle);
             self.remove_ended(turn);

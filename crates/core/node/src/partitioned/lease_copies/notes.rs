@@ -4,6 +4,7 @@
 //! confirms the leader for it. Entries are paced like the writes of clients, and overlap on a slow network.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use base::limits::{LEASE_BATCH_MAX, LEASE_REQUESTS_MAX};
 use base::{GroupId, Index, Instant};
@@ -51,6 +52,11 @@ impl Notes {
         self.waiting.entry(note).or_default().push(request);
         self.request_count += 1;
         self.pace.wait(now);
+    }
+
+    /// While an entry is in flight, the next one follows at least this much later.
+    pub(super) const fn set_spacing(&mut self, spacing: Duration) {
+        self.pace.spacing = spacing;
     }
 
     /// When the next entry is due.
