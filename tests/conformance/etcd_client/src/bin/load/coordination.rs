@@ -75,7 +75,7 @@ pub(crate) async fn with_lease(session: &Session, operation: &str, step: &Step, 
         "grant" => {
             let ttl = step.number("ttl", TTL_SECONDS) as i64;
             let lease = leases.grant(ttl, None).await?;
-            session.leases.borrow_mut().push(lease.id());
+            session.leases.borrow_mut().insert(nth, lease.id());
             if step.has("put") {
                 session
                     .kv(nth)

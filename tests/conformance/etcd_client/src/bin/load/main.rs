@@ -15,7 +15,7 @@ mod gateway;
 mod keys;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ struct Session {
     clients: Vec<Client>,
     /// The revision at the last `mark`.
     marked: i64,
-    leases: RefCell<Vec<i64>>,
+    leases: RefCell<BTreeMap<usize, i64>>,
     watches: Vec<WatchStream>,
 }
 
@@ -122,7 +122,7 @@ impl Session {
 
     fn lease(&self, nth: usize) -> i64 {
         let leases = self.leases.borrow();
-        leases[nth % leases.len()]
+        leases[&(nth % leases.len())]
     }
 }
 
