@@ -147,7 +147,7 @@ fn a_target_that_has_skipped_ahead_is_in_an_unfinished_switch_only_after_the_com
         send(&source, &[fence, commit]).await;
         for line in [migrate(&source, &target), format!("{} --finish --fence-source=false", migrate(&source, &target))]
         {
-            check(1, &line, "Complete it with `sinew migrate --finish --fence-source`").await;
+            check(1, &line, "Complete it with `sinew migrate --finish`").await;
         }
 
         // Under a new fence, nothing shows that the target has all writes.

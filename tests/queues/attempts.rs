@@ -96,7 +96,7 @@ async fn check_conflict(cluster: &Cluster) {
     drop(gate);
     assert!(worker.ended().await.status.success());
     let status = done(cluster, &["status", "contended"]);
-    assert!(status.contains("0 times after an error") && status.contains("1 times after a conflict"), "{status}");
+    assert!(status.contains("0 times after an error") && status.contains("1 time after a conflict"), "{status}");
 }
 
 async fn check_stopped_jobs(cluster: &Cluster) {

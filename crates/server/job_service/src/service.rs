@@ -224,7 +224,7 @@ fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
         Action::Pause => Control::Pause,
         Action::Resume => Control::Resume,
         Action::Cancel => {
-            let reason = if request.reason.is_empty() { "somebody wanted it" } else { &request.reason };
+            let reason = if request.reason.is_empty() { "a user requested it" } else { &request.reason };
             Control::Cancel { reason: reason.to_owned(), lets_finish: request.let_finish }
         }
         Action::Retry => Control::Retry { cancelled: request.cancelled },

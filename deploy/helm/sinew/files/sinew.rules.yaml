@@ -366,4 +366,4 @@ groups:
           summary: "{{ $labels.job }} is fenced for a switch, and refuses writes"
           description: >-
             If the standby has taken over, stop this cluster, which serves only old data. Otherwise repeat `sinew
-            migrate --finish --fence-source`, or cancel the switch with `sinew migrate --unfence-source`.
+            migrate --finish`, or cancel the switch with `sinew migrate --unfence-source`.

@@ -106,7 +106,7 @@ fn has_only_damaged_survivors(placement: &ListNodesResponse, partition: &Partiti
 pub fn fence_advice(standby: u64) -> String {
     format!(
         "fenced for a switch to cluster {standby:x}; if that has taken over, this one serves only serializable \
-         reads, and can be stopped; otherwise repeat `sinew migrate --finish --fence-source`, or give up the switch \
+         reads, and can be stopped; otherwise repeat `sinew migrate --finish`, or give up the switch \
          with `sinew migrate --unfence-source`"
     )
 }

@@ -102,7 +102,7 @@ impl ReplicationEditor {
         let committed = || {
             Error::precondition(
                 "sinew: the switch is committed, so the target may accept writes at any moment: repeat `sinew migrate \
-                 --finish --fence-source`, or stop the target for good and add --force",
+                 --finish`, or stop the target for good and add --force",
             )
         };
         if is_forced {

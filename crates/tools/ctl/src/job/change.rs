@@ -34,7 +34,7 @@ pub(crate) struct CancelArgs {
     #[arg(long)]
     let_finish: bool,
     /// Reason to record, shown by `sinew job status`
-    #[arg(long, default_value = "somebody wanted it", value_name = "TEXT")]
+    #[arg(long, default_value = "a user requested it", value_name = "TEXT")]
     reason: String,
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::{lifecycle, now_ms};
-use crate::quote::printable;
+use crate::quote::{counted, printable};
 use crate::streams::Streams;
 
 /// The refresh interval of `--watch`.
@@ -129,10 +129,11 @@ fn repeated(counts: Counts) -> String {
     if repeated_after_error + repeated_after_loss + repeated_after_conflict == 0 {
         return String::new();
     }
-    let [errors, losses, conflicts] = [repeated_after_error, repeated_after_loss, repeated_after_conflict].map(grouped);
+    let [errors, losses, conflicts] =
+        [repeated_after_error, repeated_after_loss, repeated_after_conflict].map(|count| counted(count, "time"));
     let conflicts =
-        if repeated_after_conflict == 0 { String::new() } else { format!(", {conflicts} times after a conflict") };
-    format!("Retried   {errors} times after an error, {losses} times after a lost worker{conflicts}\n")
+        if repeated_after_conflict == 0 { String::new() } else { format!(", {conflicts} after a conflict") };
+    format!("Retried   {errors} after an error, {losses} after a lost worker{conflicts}\n")
 }
 
 /// Formats a duration in whole seconds, minutes or hours.

@@ -135,7 +135,7 @@ pub(super) async fn send(target: &Store, batch: ImportChanges) -> Result<ImportC
 fn unfinished_switch() -> Error {
     Error::fatal(
         "a switch is unfinished: the source is fenced, and the target has all its changes but accepts no writes yet. \
-         Complete it with `sinew migrate --finish --fence-source`"
+         Complete it with `sinew migrate --finish`"
             .to_owned(),
     )
 }

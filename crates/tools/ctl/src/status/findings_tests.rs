@@ -106,7 +106,7 @@ const CASES: &[Case] = &[
         |it| replication(it).fenced_for = 0xd,
         "is fenced for a switch to cluster d",
         "Trouble         this cluster is fenced for a switch to cluster d; if that has taken over, this one serves \
-         only serializable reads, and can be stopped; otherwise repeat `sinew migrate --finish --fence-source`, or \
+         only serializable reads, and can be stopped; otherwise repeat `sinew migrate --finish`, or \
          give up the switch with `sinew migrate --unfence-source`",
     ),
     (
