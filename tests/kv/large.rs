@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use tonic::codec::CompressionEncoding;
 
 use crate::support::client::{get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
+use crate::support::json_client::{Http, base64};
 use crate::support::scenario::{eventually, run, run_also_on_etcd};
 use crate::support::watch::{self, Stream};
 
@@ -29,6 +32,33 @@ fn large_value_round_trips() {
             assert_eq!(response.kvs[0].value.len(), value.len());
             assert!(response.kvs[0].value == value, "the value came back changed");
         }
+    });
+}
+
+#[test]
+fn a_list_that_is_encoded_in_pieces_arrives_whole_through_every_interface() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        let pairs: Vec<_> = (0..30).map(|number| (format!("list/{number:02}"), vec![number; 40_000])).collect();
+        for (key, value) in &pairs {
+            put(&client, key, value.clone()).await;
+        }
+        let list = RangeRequest { limit: 29, ..prefix_request("list/") };
+        let plain = client.range(list.clone()).await.expect("a list");
+        assert_eq!((plain.count, plain.more, plain.kvs.len()), (30, true, 29));
+        assert!(plain.header.is_some_and(|header| header.revision > 0));
+        assert!(plain.kvs.iter().zip(&pairs).all(|(kv, (key, value))| kv.key == key && kv.value == value));
+
+        let compressed = client.kv().accept_compressed(CompressionEncoding::Gzip).range(list).await;
+        assert!(compressed.expect("a list").into_inner() == plain);
+
+        let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
+        let list = json!({"key": base64("list/"), "range_end": base64("list0"), "limit": 29});
+        let found = http.post("/v3/kv/range", list).await.ok();
+        let values: Vec<_> = found["kvs"].as_array().expect("pairs").iter().map(|kv| kv["value"].clone()).collect();
+        assert!(values == pairs[..29].iter().map(|(_, value)| base64(value)).collect::<Vec<_>>());
+        assert_eq!((&found["count"], &found["more"]), (&json!("30"), &json!(true)));
     });
 }
 

@@ -131,6 +131,9 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0).with_timeout(TIMEOUT);
         fill(&client, 60).await;
+        // Without a watch, the deletes would move only the references to the values.
+        let mut watch = Stream::open(&client).await;
+        watch.created(prefix("big/")).await;
         let batches = async || metric(cluster.nodes[0].client_port, BATCHES).await.expect("a metric");
         let before = batches().await;
         let keys: Vec<_> = (0..60).map(|number| format!("big/{number:02}")).collect();

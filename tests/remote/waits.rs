@@ -55,6 +55,34 @@ fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
     });
 }
 
+#[test]
+fn observers_of_an_election_share_their_calls() {
+    const OBSERVERS: usize = 100;
+    const VALUES: usize = 5;
+    run(async {
+        let cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+        cluster.set_drained(1, true).await;
+        let holder = cluster.client(0);
+        let candidate = Candidate(holder.clone(), available("a lease", || holder.grant(600)).await);
+        let leader = candidate.campaign("first").await;
+        let (mut client, mut observers) = (ElectionClient::new(cluster.client(1).channel()), Vec::new());
+        for _ in 0..OBSERVERS {
+            let observe = client.observe(LeaderRequest { name: "election".into() }).await;
+            observers.push(observe.expect("a stream").into_inner());
+        }
+        let mut calls = Vec::new();
+        for value in (0..VALUES).map(|number| number.to_string()) {
+            candidate.proclaim(&leader, &value).await;
+            for observer in &mut observers {
+                observed(observer, &value).await;
+            }
+            calls.push(metrics(&cluster, 1).await.values("sinew_remote_calls_total", "").iter().sum::<f64>());
+        }
+        // The first two values may arrive while the observers still catch up.
+        assert!(calls[VALUES - 1] - calls[1] < (OBSERVERS / 10) as f64, "{calls:?}");
+    });
+}
+
 mod slow {
     use super::*;
 

@@ -94,7 +94,7 @@ pub use read::list_counts::ListCounts;
 pub use read::multi_partition::{Joined, newest as newest_state};
 pub use read::partial;
 pub use read::range::{
-    PAIR_MEMORY_BYTES, RangeResponse, ResponseLimit, range, range_whole, range_within, stored_bytes,
+    PAIR_MEMORY_BYTES, PairSink, RangeResponse, ResponseLimit, range, range_whole, range_within, stored_bytes,
 };
 pub use read::sample::{Sampled, sample, size_distribution};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
@@ -119,9 +119,11 @@ pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
     HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW, TRANSACTION as TRANSACTION_ROWS,
 };
+pub use store::omitted_values::{are_values_omitted, omit_values};
 pub use store::overlay::Overlay;
 pub use store::quota;
 pub use store::retired::is_discarded as is_key_row;
+pub use store::rows::{abridge as abridge_row, location as value_location};
 pub use store::scan_limit::{self, ScanLimit};
 pub use store::state::{State, mark, state};
 pub use store::sweep::{Sweep, sweep};

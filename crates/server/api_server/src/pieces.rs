@@ -30,10 +30,10 @@ impl Pieces {
         }
     }
 
-    /// Takes the next piece, and releases its memory in the budget.
-    pub(crate) fn next(&mut self, permit: &ResponsePermit) -> Option<Bytes> {
+    /// Takes the next piece, and releases its memory in the budget. The permit also covers `later_bytes` that follow.
+    pub(crate) fn next(&mut self, permit: &ResponsePermit, later_bytes: usize) -> Option<Bytes> {
         let piece = self.0.pop_front()?;
-        permit.shrink_to(self.0.len() * UNIT_BYTES);
+        permit.shrink_to(self.0.len() * UNIT_BYTES + later_bytes);
         Some(piece)
     }
 

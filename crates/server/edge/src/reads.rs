@@ -14,7 +14,7 @@ use http::HeaderValue;
 use member::clock;
 use member::convert;
 use member::errors::{self, Error};
-use member::request::{ResponsePermit, read_whole_txn};
+use member::request::{EncodedFields, PairEncoder, ResponsePermit, read_whole_txn};
 use member::shared::requester::Requester;
 use mvcc::{
     Chunk, Engine as _, Limits, Need, RangeRequest, RangeResult, RangeStream, ReadError, Reject, ResponseLimit, Right,
@@ -77,8 +77,8 @@ impl Opened {
         Some(pb::ResponseHeader { revision: revision.0, ..self.header })
     }
 
-    fn respond<M>(&self, message: M) -> Response<M> {
-        let mut response = Response::new(message);
+    /// Adds the metadata that describes the copy.
+    fn respond<M>(&self, mut response: Response<M>) -> Response<M> {
         let staleness = self.staleness_ms.map_or(HeaderValue::from_static("unknown"), HeaderValue::from);
         response.metadata_mut().as_mut().insert(&STALENESS, staleness);
         if let Some(history) = self.history {
@@ -183,8 +183,9 @@ pub(crate) async fn range(
     let Some(opened) = open_range(edge, sender, level, &request).await? else { return Ok(None) };
     let is_cheap = request.is_cheap();
     let read = move |opened: &Opened, limit: ResponseLimit<'_>| {
-        let found = mvcc::range_whole(&*opened.view, &request, limit)?;
-        Ok(found.map(|found| convert::range_response(opened.header_at(found.revision), found.result)))
+        let encoder = PairEncoder::default();
+        let found = mvcc::range_whole(&*opened.view, &request, ResponseLimit { sink: Some(&encoder), ..limit })?;
+        Ok(found.map(|found| encoder.finish().into_range(opened.header_at(found.revision), found.result)))
     };
     served(edge, sender.caller, run(edge, opened, is_cheap, read).await)
 }
@@ -206,7 +207,7 @@ pub(crate) async fn txn(
     let is_cheap = txn.reads_are_cheap();
     let read = move |opened: &Opened, limit: ResponseLimit<'_>| {
         let found = read_whole_txn(&*opened.view, &txn, limit)?;
-        Ok(found.map(|(revision, result)| convert::txn_response(opened.header_at(revision), result)))
+        Ok(found.map(|(revision, result)| Response::new(convert::txn_response(opened.header_at(revision), result))))
     };
     served(edge, sender.caller, run(edge, opened, is_cheap, read).await)
 }
@@ -253,7 +254,7 @@ pub(crate) async fn range_stream(
             Ok(chunk.map(|chunk| (chunk_response(header, chunk), stream)))
         })
     });
-    Ok(Some(ResponsePermit::attach(Some(permit), opened.respond(chunks.boxed()))))
+    Ok(Some(ResponsePermit::attach(Some(permit), opened.respond(Response::new(chunks.boxed())))))
 }
 
 /// Only the last chunk has the header, `more` and `count`.
@@ -283,17 +284,18 @@ async fn run<M: Message + 'static>(
     edge: &EdgeState,
     opened: Opened,
     is_cheap: bool,
-    read: impl Fn(&Opened, ResponseLimit<'_>) -> Result<Option<M>, Error> + Send + 'static,
+    read: impl Fn(&Opened, ResponseLimit<'_>) -> Result<Option<Response<M>>, Error> + Send + 'static,
 ) -> Result<Response<M>, Error> {
     if is_cheap
-        && let Some(message) = ScanLimit::BRIEF.apply(|| read(&opened, INLINE_READ_BYTES.into())).transpose()?.flatten()
+        && let Some(response) =
+            ScanLimit::BRIEF.apply(|| read(&opened, INLINE_READ_BYTES.into())).transpose()?.flatten()
     {
-        return Ok(opened.respond(message));
+        return Ok(opened.respond(response));
     }
     let read = move |limit: ResponseLimit<'_>| {
-        let message = read(&opened, limit)?;
-        let bytes = message.as_ref().map(Message::encoded_len);
-        Ok(message.map(|message| opened.respond(message)).zip(bytes))
+        let Some(response) = read(&opened, limit)? else { return Ok(None) };
+        let bytes = response.extensions().get().map_or(0, EncodedFields::bytes) + response.get_ref().encoded_len();
+        Ok(Some((opened.respond(response), bytes)))
     };
     let (response, permit) = Box::pin(edge.permits.read_response(read)).await?;
     Ok(ResponsePermit::attach(permit, response))

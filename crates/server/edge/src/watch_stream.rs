@@ -394,7 +394,7 @@ impl Stream for WatchStream {
 impl Local {
     fn open(origin: &Origin, copy: Arc<LocalCopy>) -> Result<Self, Error> {
         let hub = copy.hub(origin.thread);
-        let stream = hub.open(origin.connection).ok_or_else(errors::too_many_watch_streams)?;
+        let stream = hub.open(Some(origin.connection)).ok_or_else(errors::too_many_watch_streams)?;
         let cut_off =
             origin.sender.caller.needs_leader.then(|| origin.edge.leadership.is_missed(ELECTION_TIMEOUT).boxed());
         Ok(Self { copy, hub, stream, requester: origin.requester.clone(), read: None, page_permit: None, cut_off })

@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::etcdserverpb::ResponseHeader;
 use base::{Fault, GroupId, NodeId, Revision};
-use bytes::Bytes;
 use kernel::Status;
-use mvcc::EventPage;
 use storage::WalReader;
 use tokio::sync::watch;
 
@@ -34,14 +32,10 @@ use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
-use crate::shared::single_flight::SingleFlight;
 use crate::shared::topology::SharedTopology;
 use crate::store::Stores;
 use crate::timers::Timers;
 use crate::watch::Publisher;
-
-/// The reads of a remote key's history, by the key, the first and the last revision, and the most events.
-type KeyHistories = SingleFlight<(Bytes, Revision, Revision, usize), Result<EventPage, Error>>;
 
 /// The shared state of a member. Each part keeps its own invariants.
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]
@@ -67,7 +61,6 @@ pub struct MemberState {
     pub access: Access,
     pub feed: Arc<SharedFeed>,
     pub key_waits: Arc<KeyWaits>,
-    pub key_histories: KeyHistories,
     pub publisher: Arc<Publisher>,
     pub clients: Arc<Clients>,
     pub hot_prefixes: Arc<HotPrefixes>,

@@ -19,6 +19,7 @@ use crate::read::compare;
 use crate::read::range::{ResponseLimit, evaluate, stored_bytes};
 use crate::read::scan;
 use crate::store::engine::View;
+use crate::store::omitted_values::omit_values;
 use crate::store::state::{State, resolve, state};
 
 /// What earlier operations of the whole path delete.
@@ -85,7 +86,7 @@ impl<'a> Path<'a> {
                     let span = Span::new(&delete.key, &delete.range_end);
                     // Of single keys there are few.
                     if !matches!(span, Span::Key(_)) {
-                        current_pairs(view, deleted.version, delete, &mut deleted.bytes_left)?;
+                        omit_values(true, || current_pairs(view, deleted.version, delete, &mut deleted.bytes_left))?;
                     }
                     deleted.spans.push(span);
                 }
@@ -113,7 +114,7 @@ pub fn check_range(state: &State, range: &RangeRequest) -> Result<(), Reject> {
 
 pub(crate) fn check_put(view: &dyn View, put: &Put) -> Result<(), ReadError> {
     check_lease(view, put)?;
-    if needs_existing(put) && scan::point(view, &put.key, None)?.is_none() {
+    if needs_existing(put) && omit_values(true, || scan::point(view, &put.key, None))?.is_none() {
         return Err(Reject::KeyNotFound.into());
     }
     Ok(())
@@ -137,7 +138,7 @@ pub(crate) fn check_lease(view: &dyn View, put: &Put) -> Result<(), ReadError> {
 pub fn read_txn<'a>(view: &dyn View, txn: &Txn, limit: impl Into<ResponseLimit<'a>>) -> Result<Outcome, Fault> {
     assert!(txn.is_read_only(), "a transaction that may write was given to the read path");
     let state = state(view)?;
-    let ResponseLimit { bytes_max, reserve } = limit.into();
+    let ResponseLimit { bytes_max, reserve, .. } = limit.into();
     let mut budget = Budget::new(bytes_max);
     let mut response = || -> Result<TxnResult, ReadError> {
         txn.validate(&Limits::SHARED)?;
@@ -202,7 +203,7 @@ fn read_reserving(
     let at = at.unwrap_or_else(|reject| panic!("a checked read at {} was rejected: {reject}", range.revision));
     let mut result = RangeResult::default();
     if budget.is_open() {
-        let limit = ResponseLimit { bytes_max: budget.left(), reserve };
+        let limit = ResponseLimit { bytes_max: budget.left(), reserve, sink: None };
         let (found, stopped_at) = evaluate(view, state, at, range, limit, true)?;
         if stopped_at.is_some() || !budget.take(found.kvs.iter().map(stored_bytes).sum()) {
             budget.exceed();

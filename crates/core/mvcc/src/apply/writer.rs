@@ -24,6 +24,7 @@ use crate::read::scan;
 use crate::read::usage::Usage;
 use crate::store::engine::View;
 use crate::store::keys::{self, Rank};
+use crate::store::omitted_values::omit_values;
 use crate::store::row_buffer;
 use crate::store::rows::{self, Header, deleted_bytes};
 use crate::store::staged::Staged;
@@ -117,6 +118,11 @@ impl<'a> Writer<'a> {
         self.sub > self.first_sub
     }
 
+    /// Whether the versions that are replaced or deleted need not be read, unless the request returns or keeps them.
+    const fn may_omit_values(&self) -> bool {
+        self.staged.moves_references && self.events.is_none()
+    }
+
     pub(crate) fn view(&self) -> &Staged {
         self.staged
     }
@@ -129,7 +135,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a pair, and returns the one it replaced if that is requested and fits. Rejects before anything is staged.
     pub(crate) fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<Option<KeyValue>, ReadError> {
-        self.put_as(put, None, budget)
+        omit_values(self.may_omit_values() && !put.prev_kv && !put.ignore_value, || self.put_as(put, None, budget))
     }
 
     /// Writes an imported event of this revision.
@@ -286,6 +292,10 @@ impl<'a> Writer<'a> {
     /// Deletes the keys attached to a lease, in key order, until `bytes_left` is used up (see [`deleted_bytes`]).
     /// Returns their number, and whether all were deleted.
     pub(crate) fn delete_attached(&mut self, id: LeaseId, bytes_left: &mut usize) -> Result<(usize, bool), Fault> {
+        omit_values(self.may_omit_values(), || self.delete_keys_of(id, bytes_left))
+    }
+
+    fn delete_keys_of(&mut self, id: LeaseId, bytes_left: &mut usize) -> Result<(usize, bool), Fault> {
         let (from, to) = keys::attachment_bounds(id);
         let mut rows = self.staged.scan(from, to).map(|row| Ok(keys::attached_key(&row?.0)));
         let keys = rows.by_ref().take(*bytes_left / DELETE_PAIR_BYTES).collect::<Result<Vec<_>, Fault>>()?;
@@ -317,6 +327,15 @@ impl<'a> Writer<'a> {
     /// Deletes all keys of a range. Returns their number, and the pairs if they are requested and fit. Rejects before
     /// anything is staged.
     pub(crate) fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+        bytes_left: &mut usize,
+        budget: &mut Budget,
+    ) -> Result<DeleteResult, ReadError> {
+        omit_values(self.may_omit_values() && !delete.prev_kv, || self.delete_keys_in(delete, bytes_left, budget))
+    }
+
+    fn delete_keys_in(
         &mut self,
         delete: &DeleteRange,
         bytes_left: &mut usize,

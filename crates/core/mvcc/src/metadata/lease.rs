@@ -34,6 +34,7 @@ use crate::read::hash;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys;
+use crate::store::omitted_values::omit_values;
 use crate::store::rows::deleted_bytes;
 use crate::store::staged::Staged;
 use crate::store::state::state;
@@ -306,7 +307,7 @@ pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut bytes_left: usize) 
     }
     for found in view.scan(from, to) {
         let key = keys::attached_key(&found?.0);
-        let row = scan::point(view, &key, None)?.unwrap_or_default();
+        let row = omit_values(true, || scan::point(view, &key, None))?.unwrap_or_default();
         match bytes_left.checked_sub(deleted_bytes(&key, &row)) {
             Some(left) => bytes_left = left,
             None => return Ok(false),

@@ -13,6 +13,7 @@ use crate::model::outcome::KeyValue;
 use crate::model::span::Span;
 use crate::read::scan;
 use crate::store::engine::View;
+use crate::store::omitted_values::omit_values;
 use crate::store::rows;
 use crate::store::state::latest;
 
@@ -35,12 +36,19 @@ fn holds(view: &dyn View, compare: &Compare) -> Result<bool, Fault> {
 pub(crate) fn evaluate(view: &dyn View, compare: &Compare) -> Result<(bool, bool), Fault> {
     let mut found = false;
     let mut passed = true;
-    scan::visit(view, &Span::new(&compare.key, &compare.range_end), latest(view), &mut |key, row| {
-        found = true;
-        passed = pair_passes(compare, &rows::read_version(key, &row)?);
-        Ok(if passed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    let span = Span::new(&compare.key, &compare.range_end);
+    omit_values(!needs_value(compare), || {
+        scan::visit(view, &span, latest(view), &mut |key, row| {
+            found = true;
+            passed = pair_passes(compare, &rows::read_version(key, &row)?);
+            Ok(if passed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })
     })?;
     Ok((found, if found { passed } else { key_passes(compare, None) }))
+}
+
+pub(crate) const fn needs_value(compare: &Compare) -> bool {
+    matches!(compare.target, CompareTarget::Value(_))
 }
 
 /// Whether the condition holds for one key, which may be missing.

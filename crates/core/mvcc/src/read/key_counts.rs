@@ -9,8 +9,8 @@
 //! keys in the latest state, never 0, and no key precedes the first bucket. Bucket boundaries depend only on the
 //! commands applied, so all members have the same buckets.
 //!
-//! Visiting a key reads its value. So a key with a large value may begin a bucket, with a probability that is
-//! proportional to its size; see [`is_boundary`].
+//! Visiting a key reads its value, unless the engine stores that separately. So a key with a large value may begin a
+//! bucket, with a probability that is proportional to its size; see [`is_boundary`].
 //!
 //! The count at a past revision is the latest count, corrected by the events since then: each records whether a key was
 //! created, deleted or only modified.
@@ -30,6 +30,7 @@ use crate::read::multi_partition::has_changed_since;
 use crate::read::scan;
 use crate::store::engine::{Batch, Scan, View, bounds_cross};
 use crate::store::keys;
+use crate::store::omitted_values::omit_values;
 use crate::store::rows;
 use crate::store::scan_limit::ScanLimit;
 use crate::store::staged::Staged;
@@ -192,7 +193,7 @@ pub(crate) fn add(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
 /// The key of the row that has `before` others between it and the lower bound.
 fn nth_key(view: &dyn View, (from, to): (Bound<Bytes>, Bound<Bytes>), before: u64) -> Result<Bytes, Fault> {
     let place = usize::try_from(before).expect("a bucket is short");
-    let found = view.scan(from, to).nth(place).transpose()?;
+    let found = omit_values(true, || view.scan(from, to).nth(place)).transpose()?;
     found.map(|(row_key, _)| keys::user_key(&row_key)).ok_or_else(|| {
         Fault::corrupt("buckets of keys", format!("a bucket counts more than {before} keys, but fewer exist"))
     })
@@ -346,7 +347,7 @@ fn count_part(view: &dyn View, part: &Span, rest: &Span, keys: u64) -> Result<u6
 /// Visits every key.
 fn visited(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
     let mut count = 0;
-    scan::visit(view, span, at, &mut |_, _| {
+    scan::visit_headers(view, span, at, &mut |_, _| {
         count += 1;
         Ok(ControlFlow::Continue(()))
     })?;

@@ -65,7 +65,7 @@ impl ListCounts {
             Some(rest) => rest.count_from(view, at, request)?,
             None => None,
         };
-        let collector = Collector::new(request, limit.bytes_max, true);
+        let collector = Collector::new(request, limit.bytes_max, true).with_sink(limit.sink);
         let (result, None) = collect(view, &state, at, collector, limit.reserve, count)? else {
             return Ok(None);
         };
@@ -91,7 +91,8 @@ impl ListCounts {
     /// Records how many keys follow a response that was read at `revision`, if it is a page of a list.
     pub fn remember(&self, revision: Revision, request: &RangeRequest, page: &RangeResult) {
         let Some(last) = page.kvs.last().filter(|_| page.more && is_page(request)) else { return };
-        let Some(count) = page.count.unsigned_abs().checked_sub(page.kvs.len() as u64) else { return };
+        // A whole response that has more is as long as the limit.
+        let Some(count) = page.count.unsigned_abs().checked_sub(request.limit.unsigned_abs()) else { return };
         if last.key.len() + request.range_end.len() > ENTRY_BYTES_MAX {
             return;
         }
@@ -120,7 +121,7 @@ impl Rest {
                     return Ok(None);
                 }
             }
-            scan::visit(view, &Span::Range(self.key, request.key.clone()), at, &mut |_, _| {
+            scan::visit_headers(view, &Span::Range(self.key, request.key.clone()), at, &mut |_, _| {
                 skipped += 1;
                 Ok(if skipped > skipped_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;

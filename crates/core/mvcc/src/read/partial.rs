@@ -18,8 +18,8 @@ use crate::model::outcome::{KeyValue, RangeResult};
 use crate::model::reject::ReadError;
 use crate::model::span::Span;
 use crate::model::validate::Limits;
-use crate::read::range::{Collector, PAIR_OVERHEAD_BYTES, Tally, selected, sort, stored_bytes};
-use crate::read::{compare, scan};
+use crate::read::compare;
+use crate::read::range::{Collector, PAIR_OVERHEAD_BYTES, PairSink, Tally, selected, sort, stored_bytes, visit_for};
 use crate::store::engine::View;
 use crate::store::state::{resolve, state};
 
@@ -44,6 +44,9 @@ pub enum Query {
     },
     /// The compares of a transaction.
     Compares(Vec<Compare>),
+    /// Ranges of single keys, as far as their pairs fit into [`PAGE_BYTES_MAX`]. It needs
+    /// [`ClusterVersion::BATCHED_REQUESTS`](base::ClusterVersion::BATCHED_REQUESTS).
+    Keys(Vec<RangeRequest>),
 }
 
 /// The result of a [`Query`].
@@ -53,6 +56,8 @@ pub enum Found {
     Page(Page),
     /// For [`Query::Compares`]: one result for each compare.
     Compares(Vec<Compared>),
+    /// For [`Query::Keys`]: one page for each of the first ranges.
+    Keys(Vec<Page>),
 }
 
 /// The pairs of an interval of keys that can be part of a response.
@@ -94,6 +99,7 @@ impl Query {
         match self {
             Self::Page { range, .. } => range.range_end.is_empty(),
             Self::Compares(compares) => compares.iter().all(|compare| compare.range_end.is_empty()),
+            Self::Keys(ranges) => ranges.iter().all(|range| range.range_end.is_empty()),
         }
     }
 
@@ -109,6 +115,7 @@ impl Query {
                     |each| compare::evaluate(view, each).map(|(has_keys, holds)| Compared { has_keys, holds });
                 Ok(Found::Compares(compares.iter().map(compared).collect::<Result<_, Fault>>()?))
             }
+            Self::Keys(ranges) => first_pages(view, ranges).map(Found::Keys),
         }
     }
 }
@@ -119,8 +126,8 @@ pub struct Assembler<'a>(Collector<'a>);
 impl<'a> Assembler<'a> {
     /// For a response whose pairs may take at most `bytes_max` stored bytes.
     #[must_use]
-    pub fn new(request: &'a RangeRequest, bytes_max: usize) -> Self {
-        Self(Collector::new(request, bytes_max, true))
+    pub fn new(request: &'a RangeRequest, bytes_max: usize, sink: Option<&'a dyn PairSink>) -> Self {
+        Self(Collector::new(request, bytes_max, true).with_sink(sink))
     }
 
     /// Whether no further pair can change the response.
@@ -157,6 +164,20 @@ impl<'a> Assembler<'a> {
     }
 }
 
+fn first_pages(view: &dyn View, ranges: &[RangeRequest]) -> Result<Vec<Page>, ReadError> {
+    let mut pages = Vec::with_capacity(ranges.len());
+    let mut bytes = 0;
+    for range in ranges {
+        let page = page(view, range, true, PAGE_BYTES_MAX)?;
+        bytes += page.kvs.iter().map(stored_bytes).sum::<usize>();
+        if bytes > PAGE_BYTES_MAX && !pages.is_empty() {
+            break;
+        }
+        pages.push(page);
+    }
+    Ok(pages)
+}
+
 fn page(view: &dyn View, request: &RangeRequest, counts: bool, bytes_max: usize) -> Result<Page, ReadError> {
     request.validate()?;
     let state = state(view)?;
@@ -167,7 +188,7 @@ fn page(view: &dyn View, request: &RangeRequest, counts: bool, bytes_max: usize)
     let mut tally = Tally::default();
     // Only the first page counts, and the later ones begin after what it has skipped.
     let span = if counts { tally.skip_to_last_keys(view, &state, at, request)?.unwrap_or(span) } else { span };
-    scan::visit(view, &span, at, &mut |key, row| {
+    visit_for(request, view, &span, at, &mut |key, row| {
         if builder.is_full() {
             let is_enough = known_count.is_some() || (request.skips_count && !request.count_only);
             return Ok(if is_enough { ControlFlow::Break(()) } else { tally.pass(key, &row) });

@@ -13,10 +13,12 @@ use crate::read::range::stored_bytes;
 codec!(enum Query {
     1 => Page { counts, bytes_max, range },
     2 => Compares(compares: list_up_to::<TXN_OPS_TOTAL_MAX, _>),
+    3 => Keys(ranges: list_up_to::<TXN_OPS_TOTAL_MAX, _>),
 });
 codec!(enum Found {
     1 => Page(page),
     2 => Compares(results: list_up_to::<TXN_OPS_TOTAL_MAX, _>),
+    3 => Keys(pages: list_up_to::<TXN_OPS_TOTAL_MAX, _>),
 });
 
 impl Code for Page {

@@ -17,6 +17,7 @@ use crate::read::key_counts;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys;
+use crate::store::omitted_values::omit_values;
 use crate::store::rows;
 use crate::store::state::{State, resolve, state};
 
@@ -27,6 +28,19 @@ pub(crate) const PAIR_OVERHEAD_BYTES: usize = 16;
 /// exceeds the size of most keys.
 pub const PAIR_MEMORY_BYTES: usize = size_of::<KeyValue>() + 64;
 
+/// The stored bytes of the pairs that a [`PairSink`] gets at a time.
+const SINK_BYTES: usize = 256 << 10;
+
+/// Takes the first pairs of a large response while the others are still read, so that they are never all in memory
+/// twice. The result then has only the remaining pairs, which include the last one.
+pub trait PairSink: Sync {
+    /// A read begins, so the pairs of an earlier attempt are obsolete.
+    fn clear(&self);
+
+    /// Takes the next pairs.
+    fn append(&self, kvs: Vec<KeyValue>);
+}
+
 /// The limits of a response that is of use only if it is whole.
 #[derive(Clone, Copy)]
 pub struct ResponseLimit<'a> {
@@ -35,11 +49,13 @@ pub struct ResponseLimit<'a> {
     /// Reserves this many further bytes of memory while the pairs are read. If it returns false, the read stops as if
     /// the response were too large.
     pub reserve: &'a dyn Fn(usize) -> bool,
+    /// Only a range in key order uses it.
+    pub sink: Option<&'a dyn PairSink>,
 }
 
 impl From<usize> for ResponseLimit<'_> {
     fn from(bytes_max: usize) -> Self {
-        Self { bytes_max, reserve: &|_| true }
+        Self { bytes_max, reserve: &|_| true, sink: None }
     }
 }
 
@@ -97,7 +113,8 @@ pub(crate) fn evaluate(
     limit: ResponseLimit<'_>,
     whole: bool,
 ) -> Result<(RangeResult, Option<Bytes>), Fault> {
-    collect(view, state, at, Collector::new(request, limit.bytes_max, whole), limit.reserve, None)
+    let collector = Collector::new(request, limit.bytes_max, whole).with_sink(limit.sink);
+    collect(view, state, at, collector, limit.reserve, None)
 }
 
 /// Implements [`evaluate`]. The caller may already know the number of keys in the range.
@@ -116,7 +133,7 @@ pub(super) fn collect(
     let mut tally = Tally::default();
     let span = tally.skip_to_last_keys(view, state, at, request)?.unwrap_or(span);
     if !(request.count_only && known_count.is_some()) {
-        scan::visit(view, &span, at, &mut |key, row| {
+        visit_for(request, view, &span, at, &mut |key, row| {
             if !collector.is_full() {
                 tally.count += 1;
                 if let Some(kv) = selected(request, key, &row)? {
@@ -133,6 +150,21 @@ pub(super) fn collect(
     let (kvs, more, stopped_at) = collector.finish();
     let count = known_count.unwrap_or(count);
     Ok((RangeResult { kvs, more, count: i64::try_from(count).unwrap_or(i64::MAX) }, stopped_at))
+}
+
+/// [Visits](scan::visit) a span, without the large values that the request does not need.
+pub(super) fn visit_for(
+    request: &RangeRequest,
+    view: &dyn View,
+    span: &Span,
+    at: Option<i64>,
+    each: &mut dyn FnMut(Bytes, Bytes) -> Result<ControlFlow<()>, Fault>,
+) -> Result<(), Fault> {
+    omit_values(request.count_only || omits_values(request), || scan::visit(view, span, at, each))
+}
+
+fn omits_values(request: &RangeRequest) -> bool {
+    request.keys_only && request.sort_target != SortTarget::Value
 }
 
 /// Runs a request on all pairs of its range, which are in key order.
@@ -188,23 +220,9 @@ impl Tally {
             return Ok(None);
         }
         let span = Span::new(&request.key, &request.range_end);
-        let (from, to) = keys::current_bounds(&span);
-        let mut selected_keys = 0;
-        // Keys that were deleted since `at` are not seen here. They only make the result longer than it need be.
-        for found in view.scan(from, to).rev() {
-            let (row_key, row) = found?;
-            let (key, header) = (keys::user_key(&row_key), rows::read_header(&row)?);
-            let is_selected = match at {
-                Some(at) if header.modified > at => header.create <= at && !has_filters(request),
-                _ => selected(request, key.clone(), &row)?.is_some(),
-            };
-            selected_keys += i64::from(is_selected);
-            if selected_keys > request.limit {
-                self.count += key_counts::count(view, &Span::Range(request.key.clone(), key.clone()), at)?;
-                return Ok(Some(span.starting_at(key)));
-            }
-        }
-        Ok(None)
+        let Some(first) = omit_values(true, || first_of_last_keys(view, &span, at, request))? else { return Ok(None) };
+        self.count += key_counts::count(view, &Span::Range(request.key.clone(), first.clone()), at)?;
+        Ok(Some(span.starting_at(first)))
     }
 
     /// All keys of `span`.
@@ -212,6 +230,31 @@ impl Tally {
         let Some(from) = self.rest else { return Ok(self.count) };
         Ok(self.count + key_counts::count(view, &span.starting_at(from), at)?)
     }
+}
+
+/// A key from which on `span` has more selected keys than the limit of the request, if there is one.
+fn first_of_last_keys(
+    view: &dyn View,
+    span: &Span,
+    at: Option<i64>,
+    request: &RangeRequest,
+) -> Result<Option<Bytes>, Fault> {
+    let (from, to) = keys::current_bounds(span);
+    let mut selected_keys = 0;
+    // Keys that were deleted since `at` are not seen here. They only make the result longer than it need be.
+    for found in view.scan(from, to).rev() {
+        let (row_key, row) = found?;
+        let (key, header) = (keys::user_key(&row_key), rows::read_header(&row)?);
+        let is_selected = match at {
+            Some(at) if header.modified > at => header.create <= at && !has_filters(request),
+            _ => selected(request, key.clone(), &row)?.is_some(),
+        };
+        selected_keys += i64::from(is_selected);
+        if selected_keys > request.limit {
+            return Ok(Some(key));
+        }
+    }
+    Ok(None)
 }
 
 /// Gathers the pairs of a response.
@@ -224,11 +267,15 @@ pub(super) struct Collector<'a> {
     bytes_left: usize,
     /// The response is of use only if it is whole: bytes count also when it must be sorted.
     whole: bool,
-    /// The stored bytes of `kvs`, and the most memory that they have taken.
+    /// The stored bytes of all pairs so far, and the most memory that they have taken.
     held: usize,
     reserved: usize,
     kvs: Vec<KeyValue>,
     stopped_at: Option<Bytes>,
+    sink: Option<&'a dyn PairSink>,
+    /// The number and the stored bytes of the pairs that the sink has taken.
+    sunk_pairs: usize,
+    sunk_bytes: usize,
 }
 
 impl<'a> Collector<'a> {
@@ -251,23 +298,37 @@ impl<'a> Collector<'a> {
             reserved: 0,
             kvs: Vec::new(),
             stopped_at: None,
+            sink: None,
+            sunk_pairs: 0,
+            sunk_bytes: 0,
         }
+    }
+
+    pub(super) fn with_sink(self, sink: Option<&'a dyn PairSink>) -> Self {
+        sink.inspect(|sink| sink.clear());
+        Self { sink, ..self }
+    }
+
+    /// The limit of `kvs`.
+    const fn pairs_max(&self) -> usize {
+        self.limit - self.sunk_pairs
     }
 
     /// Whether no further pair can change the response. One more than the limit is kept, for `more`.
     pub(super) fn is_full(&self) -> bool {
-        self.request.count_only || self.stopped_at.is_some() || (self.first_wins && self.kvs.len() > self.limit)
+        self.request.count_only || self.stopped_at.is_some() || (self.first_wins && self.kvs.len() > self.pairs_max())
     }
 
     /// Takes the next [`selected`] pair in key order.
     pub(super) fn offer(&mut self, kv: KeyValue) {
         let size = stored_bytes(&kv);
-        if self.sorted_by_key && self.kvs.len() < self.limit {
+        if self.sorted_by_key && self.kvs.len() < self.pairs_max() {
             if size > self.bytes_left && !self.kvs.is_empty() {
                 self.stopped_at = Some(kv.key);
                 return;
             }
             self.bytes_left = self.bytes_left.saturating_sub(size);
+            self.maybe_sink();
         }
         self.held = self.held.saturating_add(size);
         self.kvs.push(kv);
@@ -279,6 +340,17 @@ impl<'a> Collector<'a> {
         }
         if !self.sorted_by_key && much && self.response_bytes() > self.bytes_left {
             self.abandon();
+        }
+    }
+
+    fn maybe_sink(&mut self) {
+        if let Some(sink) = self.sink
+            && self.held - self.sunk_bytes >= SINK_BYTES
+        {
+            let capacity = self.kvs.len();
+            self.sunk_pairs += self.kvs.len();
+            self.sunk_bytes = self.held;
+            sink.append(std::mem::replace(&mut self.kvs, Vec::with_capacity(capacity)));
         }
     }
 
@@ -314,8 +386,8 @@ impl<'a> Collector<'a> {
                 self.abandon();
             }
         }
-        let more = self.kvs.len() > self.limit || self.stopped_at.is_some();
-        self.kvs.truncate(self.limit);
+        let more = self.kvs.len() > self.pairs_max() || self.stopped_at.is_some();
+        self.kvs.truncate(self.pairs_max());
         if self.request.keys_only {
             for kv in &mut self.kvs {
                 kv.value = Bytes::new();
@@ -337,7 +409,7 @@ fn projected(request: &RangeRequest, mut kv: KeyValue) -> Option<KeyValue> {
     if !passes(request, &kv) {
         return None;
     }
-    if request.keys_only && request.sort_target != SortTarget::Value {
+    if omits_values(request) {
         // etcd serves these from its index, which does not store leases.
         kv.value = Bytes::new();
         kv.lease = LeaseId(0);

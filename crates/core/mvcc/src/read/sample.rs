@@ -170,8 +170,8 @@ impl Group<'_> {
         let (mut cost, mut is_spent) = (0, false);
         for (start, keys) in after.iter().chain(before) {
             let mut position = 0;
-            scan::visit(view, &Span::From(start.clone()), None, &mut |key, row| {
-                let bytes = (key.len() + row.len() - rows::read_header(&row)?.value_at) as u64;
+            scan::visit_headers(view, &Span::From(start.clone()), None, &mut |key, row| {
+                let bytes = (key.len() + rows::whole_bytes(&row) - rows::read_header(&row)?.value_at) as u64;
                 cost += bytes + ROW_BYTES;
                 is_spent = firsts.first().is_some_and(|first| cost - first.bytes > bytes_max);
                 let kind = if position == 0 { &mut firsts } else { &mut inner };

@@ -19,6 +19,7 @@ use crate::model::span::Span;
 use crate::read::multi_partition::{has_changed_since, may_have_rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys::{self, HistoryKey, Rank};
+use crate::store::omitted_values::omit_values;
 use crate::store::rows;
 use crate::store::scan_limit::ScanLimit;
 
@@ -82,6 +83,16 @@ pub(crate) fn visit(
         }
     }
     Ok(())
+}
+
+/// Like [`visit`], for a caller that needs only keys, headers and [sizes](rows::whole_bytes).
+pub(crate) fn visit_headers(
+    view: &dyn View,
+    span: &Span,
+    at: Option<i64>,
+    each: &mut dyn FnMut(Bytes, Bytes) -> Result<ControlFlow<()>, Fault>,
+) -> Result<(), Fault> {
+    omit_values(true, || visit(view, span, at, each))
 }
 
 /// Reads each store of the view separately, so that a seek goes to the one store that has the key.

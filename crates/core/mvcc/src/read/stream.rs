@@ -12,8 +12,7 @@ use crate::model::command::{RangeRequest, SortOrder, SortTarget};
 use crate::model::outcome::KeyValue;
 use crate::model::reject::ReadError;
 use crate::model::span::Span;
-use crate::read::range::{Tally, has_filters};
-use crate::read::scan;
+use crate::read::range::{Tally, has_filters, visit_for};
 use crate::store::engine::View;
 use crate::store::rows;
 use crate::store::state::{resolve, state};
@@ -92,7 +91,7 @@ impl RangeStream {
         let mut stopped_at = None;
         let mut more = false;
         let mut tally = Tally::default();
-        scan::visit(view, &span, at, &mut |key, row| {
+        visit_for(&self.request, view, &span, at, &mut |key, row| {
             if self.request.count_only || self.sent == limit {
                 more |= self.sent == limit;
                 return Ok(tally.pass(key, &row));

@@ -36,7 +36,7 @@ impl Usage {
     pub fn scan(view: &dyn View, prefix: &[u8], from: &Bytes, bytes_max: i64) -> Result<(Self, Option<Bytes>), Fault> {
         view.pin();
         let (mut usage, mut next) = (Self::default(), None);
-        scan::visit(view, &Span::new(from, &end_of_prefix(prefix)), None, &mut |key, row| {
+        scan::visit_headers(view, &Span::new(from, &end_of_prefix(prefix)), None, &mut |key, row| {
             if usage.bytes + usage.keys * ROW_BYTES > bytes_max {
                 next = Some(key);
                 return Ok(ControlFlow::Break(()));
@@ -47,8 +47,8 @@ impl Usage {
         Ok((usage, next))
     }
 
-    pub(crate) const fn of_row(key: &[u8], header: &Header, row: &[u8]) -> Self {
-        Self { keys: 1, bytes: (key.len() + row.len() - header.value_at) as i64 }
+    pub(crate) fn of_row(key: &[u8], header: &Header, row: &[u8]) -> Self {
+        Self { keys: 1, bytes: (key.len() + rows::whole_bytes(row) - header.value_at) as i64 }
     }
 }
 

@@ -43,10 +43,10 @@ pub fn first_revision(restored: Revision, unix_ms: u64) -> Revision {
 }
 
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
-/// alarms, partition rules, reserved revisions, topology, origin, import, splits, fence and token secret. `bump` is
-/// added to the revision.
+/// alarms, partition rules, reserved revisions, topology, origin, import, splits, fence and token secret, and the
+/// history, which is compacted. `bump` is added to the revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
-    if is_dropped_on_restore(row_key) {
+    if matches!(row_key.first(), Some(&(keys::HISTORY | keys::EVENT))) || is_dropped_on_restore(row_key) {
         return Ok(None);
     }
     if row_key != keys::STATE {

@@ -4,7 +4,7 @@
 //!
 //! `keys` and `rows` define the layout, and `quota` what a row counts for. `sweep` deletes history after a compaction.
 //! `history_copies` writes the history of a large delete in steps. `scan_limit` interrupts long scans.
-//! `row_buffer` lets small rows share allocations.
+//! `row_buffer` lets small rows share allocations. `omitted_values` skips large values that are not needed.
 //! `overlay` shows batches on top of a view, without writing them.
 
 pub(crate) mod by_kind;
@@ -13,6 +13,7 @@ pub mod engine;
 pub mod group_prefix;
 pub mod history_copies;
 pub(crate) mod keys;
+pub mod omitted_values;
 pub mod overlay;
 pub mod quota;
 pub(crate) mod retired;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! version   flags | create | mod - create | version | [lease] | value ...     varints; flags: 1 = has a lease
+//! abridged  the same with flag 2, and instead of the value: its length | its location in the engine ...
 //! event     kind  | mod revision of the version replaced, 0 if none | key ... kind: 0 = put, 1 = delete
 //! ```
 //!
@@ -14,8 +15,10 @@ use base::{Fault, LeaseId, Revision};
 use bytes::Bytes;
 
 use crate::model::outcome::{EventKind, KeyValue};
+use crate::store::omitted_values::are_values_omitted;
 
 const HAS_LEASE: u8 = 1;
+const IS_ABRIDGED: u8 = 2;
 
 /// The value of a tombstone row; all information is in the key.
 pub(crate) const TOMBSTONE: &[u8] = &[1];
@@ -47,12 +50,16 @@ pub(crate) fn write_version(out: &mut Vec<u8>, header: &Header, value: &[u8]) {
 
 /// Reads the fields in front of the value; the value is not touched.
 pub(crate) fn read_header(row: &[u8]) -> Result<Header, Fault> {
-    parse_header(row).ok_or_else(|| malformed("version", row))
+    let is_expected = !is_abridged(row) || are_values_omitted();
+    match parse_header(row) {
+        Some(header) if is_expected => Ok(header),
+        _ => Err(malformed("version", row)),
+    }
 }
 
 fn parse_header(row: &[u8]) -> Option<Header> {
     let (&flags, mut rest) = row.split_first()?;
-    if flags & !HAS_LEASE != 0 {
+    if flags & !(HAS_LEASE | IS_ABRIDGED) != 0 {
         return None;
     }
     let create = take_varint(&mut rest)?;
@@ -68,6 +75,46 @@ fn parse_header(row: &[u8]) -> Option<Header> {
     })
 }
 
+/// The header of a version and the length of its value, followed by `location`. `None` if the row is no version.
+#[must_use]
+pub fn abridge(row: &[u8], location: &[u8]) -> Option<Vec<u8>> {
+    if is_abridged(row) {
+        return None;
+    }
+    let (header, value) = row.split_at(parse_header(row)?.value_at);
+    let mut out = header.to_vec();
+    out[0] |= IS_ABRIDGED;
+    put_varint(&mut out, value.len() as u64);
+    out.extend_from_slice(location);
+    Some(out)
+}
+
+pub(crate) fn is_abridged(row: &[u8]) -> bool {
+    row.first().is_some_and(|flags| flags & !HAS_LEASE == IS_ABRIDGED)
+}
+
+/// The size of the whole row and the location, if the row is abridged.
+fn parse_abridged(row: &[u8]) -> Option<(usize, &[u8])> {
+    if !is_abridged(row) {
+        return None;
+    }
+    let (header, mut rest) = row.split_at(parse_header(row)?.value_at);
+    let value_bytes = u32::try_from(take_varint(&mut rest)?).ok()?;
+    Some((header.len() + value_bytes as usize, rest))
+}
+
+/// What the engine has passed to [`abridge`], if the row is abridged.
+#[must_use]
+pub fn location(row: &[u8]) -> Option<&[u8]> {
+    parse_abridged(row).map(|(_, location)| location)
+}
+
+/// The size of a row with its value, even if it is abridged.
+pub(crate) fn whole_bytes(row: &[u8]) -> usize {
+    parse_abridged(row).map_or(row.len(), |(bytes, _)| bytes)
+}
+
+/// The pair in a row. That of an abridged row has an empty value.
 pub(crate) fn key_value(key: Bytes, header: &Header, row: &Bytes) -> KeyValue {
     KeyValue {
         key,
@@ -75,7 +122,7 @@ pub(crate) fn key_value(key: Bytes, header: &Header, row: &Bytes) -> KeyValue {
         mod_revision: Revision(header.modified),
         version: header.version,
         lease: header.lease,
-        value: row.slice(header.value_at..),
+        value: if is_abridged(row) { Bytes::new() } else { row.slice(header.value_at..) },
     }
 }
 
@@ -85,7 +132,7 @@ pub(crate) fn read_version(key: Bytes, row: &Bytes) -> Result<KeyValue, Fault> {
 
 /// The bytes charged for deleting a pair.
 pub(crate) fn deleted_bytes(key: &[u8], row: &[u8]) -> usize {
-    key.len() + row.len() + DELETE_PAIR_BYTES
+    key.len() + whole_bytes(row) + DELETE_PAIR_BYTES
 }
 
 /// An event row, read.
@@ -148,6 +195,7 @@ fn malformed(what: &str, row: &[u8]) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::omitted_values::omit_values;
 
     fn header(create: i64, modified: i64, version: i64, lease: i64) -> Header {
         Header { create, modified, version, lease: LeaseId(lease), value_at: 0 }
@@ -163,6 +211,18 @@ mod tests {
         assert_eq!(out, b"\x01\x02\0\x01\x05");
         let read = read_version("k".into(), &out.into()).unwrap();
         assert_eq!((read.create_revision, read.lease, read.value.len()), (Revision(2), LeaseId(-3), 0));
+    }
+
+    #[test]
+    fn an_abridged_row_has_these_bytes_and_is_accepted_only_where_values_are_omitted() {
+        let mut whole = Vec::new();
+        write_version(&mut whole, &header(2, 2, 1, -3), &[7; 300]);
+        let row = Bytes::from(abridge(&whole, b"there").unwrap());
+        assert_eq!(row, b"\x03\x02\0\x01\x05\xac\x02there"[..]);
+        assert_eq!((location(&row), whole_bytes(&row)), (Some(&b"there"[..]), whole.len()));
+        assert!(read_header(&row).is_err());
+        let expected = KeyValue { value: Bytes::new(), ..read_version("k".into(), &whole.into()).unwrap() };
+        assert_eq!(omit_values(true, || read_version("k".into(), &row)), Ok(expected));
     }
 
     #[test]

@@ -11,7 +11,9 @@ use bytes::Bytes;
 
 use crate::store::engine::{Batch, Engine as _, MemEngine, Scan, View, bounds_cross};
 use crate::store::history_copies::{HistoryCopies, original};
+use crate::store::omitted_values::are_values_omitted;
 use crate::store::retired::{Retired, is_discarded};
+use crate::store::{keys, rows};
 
 /// The memory of a staged row beside its key and value.
 pub(super) const ROW_BYTES: usize = 128;
@@ -22,6 +24,8 @@ pub(crate) struct Staged {
     rows: BTreeMap<Bytes, Option<Bytes>>,
     bytes: usize,
     deferred: Deferred,
+    /// Whether history rows may be staged abridged. The view has each of those as a current row.
+    pub(crate) moves_references: bool,
 }
 
 /// The history rows of deleted versions that are not held in memory.
@@ -38,12 +42,13 @@ struct Deferred {
 
 impl Staged {
     pub(crate) fn new(view: Box<dyn View>) -> Self {
-        Self { view, rows: BTreeMap::new(), bytes: 0, deferred: Deferred::default() }
+        Self::with(view, Batch::default())
     }
 
     /// The view as it would be after the batch.
     pub(crate) fn with(view: Box<dyn View>, batch: Batch) -> Self {
-        Self { view, rows: batch.rows.into_iter().collect(), bytes: 0, deferred: Deferred::default() }
+        let rows = batch.rows.into_iter().collect();
+        Self { view, rows, bytes: 0, deferred: Deferred::default(), moves_references: false }
     }
 
     /// The number of rows that are written or deleted.
@@ -86,7 +91,7 @@ impl Staged {
         let is_full = deferred.held_bytes_max.is_some_and(|bytes_max| deferred.deleted_bytes > bytes_max);
         deferred.deleted_bytes += row.len();
         // A version that this batch has written cannot be copied from the view.
-        if is_full && !self.rows.contains_key(current_key) {
+        if is_full && !rows::is_abridged(&row) && !self.rows.contains_key(current_key) {
             self.bytes += ROW_BYTES + history_key.len() + row.len();
             deferred.row_keys.insert(history_key);
             deferred.has_begun = true;
@@ -126,6 +131,14 @@ impl Staged {
         Batch { rows: self.rows.into_iter().collect() }
     }
 
+    /// The whole version instead of an abridged history row, if the reader needs values.
+    fn completed(&self, row_key: &[u8], row: Bytes) -> Result<Bytes, Fault> {
+        if rows::is_abridged(&row) && row_key.first() == Some(&keys::HISTORY) && !are_values_omitted() {
+            return original(&*self.view, &Bytes::copy_from_slice(row_key));
+        }
+        Ok(row)
+    }
+
     /// The rows of the view, and the deferred ones.
     fn scan_below(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
         let deferred = &self.deferred.row_keys;
@@ -146,7 +159,7 @@ impl Staged {
 impl View for Staged {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         if let Some(staged) = self.rows.get(key) {
-            return Ok(staged.clone());
+            return staged.clone().map(|row| self.completed(key, row)).transpose();
         }
         match self.deferred.row_keys.get(key) {
             Some(row_key) => original(&*self.view, row_key).map(Some),
@@ -160,7 +173,11 @@ impl View for Staged {
         }
         let upper =
             self.rows.range::<Bytes, _>((from.clone(), to.clone())).map(|(key, row)| (key.clone(), row.clone()));
-        Box::new(Merge::new(upper, self.scan_below(from, to)))
+        Box::new(Merge::new(upper, self.scan_below(from, to)).map(|found| {
+            let (key, row) = found?;
+            let row = self.completed(&key, row)?;
+            Ok((key, row))
+        }))
     }
 }
 

@@ -129,7 +129,8 @@ impl Services {
             pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(path)).accept_compressed(GZIP);
         let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(path)).accept_compressed(GZIP);
         let lock = LockServer::new(LockService::new(path)).accept_compressed(GZIP);
-        let election = ElectionServer::new(ElectionService::new(path))
+        let watches = Arc::new(WatchService::new(path, hub));
+        let election = ElectionServer::new(ElectionService::new(path, &watches))
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
         let auth = pb::auth_server::AuthServer::new(AuthService::new(path)).accept_compressed(GZIP);
@@ -152,7 +153,7 @@ impl Services {
             slow_log: Arc::new(SlowLog::new(&path.state, &console.recorder)),
             endpoints: Endpoints::new(path, Audience::Clients),
             console,
-            watches: Arc::new(WatchService::new(path, hub)),
+            watches,
             calls,
             receive_max,
             kv_calls,

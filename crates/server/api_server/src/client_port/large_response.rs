@@ -2,7 +2,7 @@
 //!
 //! Invariant: the connection gets [small pieces](Pieces), so the share and the memory are released together: with each
 //! piece that is taken, when the client leaves, or at a reset. The HTTP library cannot be made to drop what it has
-//! buffered. A body with a permit holds nothing but the frame that it returns.
+//! buffered. A body with a permit holds nothing but the frame that it returns, and the lower bound of its size.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -37,6 +37,8 @@ struct Unsent {
     /// The body's last frame, until it has been cut.
     cutting: Option<BoxFuture<'static, Pieces>>,
     rest: Pieces,
+    /// What the body holds beyond its last frame.
+    later_bytes: usize,
     permit: ResponsePermit,
     /// When the connection last took a piece; `None` while it waits for the body.
     taken_at: Option<Instant>,
@@ -51,7 +53,14 @@ struct LargeBody {
 pub(super) fn maybe_guard(mut response: Response<Inner>) -> Response<Inner> {
     let Some(permit) = response.extensions_mut().remove::<ResponsePermit>() else { return response };
     response.map(|body| {
-        let unsent = Unsent { body, cutting: None, rest: Pieces::default(), permit, taken_at: Some(Instant::now()) };
+        let unsent = Unsent {
+            body,
+            cutting: None,
+            rest: Pieces::default(),
+            later_bytes: 0,
+            permit,
+            taken_at: Some(Instant::now()),
+        };
         let unsent = Arc::new(Mutex::new(Some(unsent)));
         let checks = AbortOnDropHandle::new(tokio::spawn(reset_when_stalled(Arc::downgrade(&unsent))));
         OpenBody::uncounted(tonic::body::Body::new(LargeBody { unsent, _checks: checks }).into())
@@ -80,7 +89,7 @@ impl Body for LargeBody {
             return Poll::Ready(Some(Err(Status::internal("the client stopped reading a large response"))));
         };
         loop {
-            if let Some(piece) = unsent.rest.next(&unsent.permit) {
+            if let Some(piece) = unsent.rest.next(&unsent.permit, unsent.later_bytes) {
                 unsent.taken_at = Some(Instant::now());
                 return Poll::Ready(Some(Ok(Frame::data(piece))));
             }
@@ -93,6 +102,7 @@ impl Body for LargeBody {
             match ready!(Pin::new(&mut unsent.body).poll_frame(context)) {
                 Some(Ok(frame)) if frame.is_data() => {
                     unsent.cutting = Some(Pieces::cut(frame.into_data().unwrap_or_default()).boxed());
+                    unsent.later_bytes = usize::try_from(unsent.body.size_hint().lower()).unwrap_or(usize::MAX);
                 }
                 other => return Poll::Ready(other),
             }

@@ -6,6 +6,7 @@
 //! Invariant: a call gets its handler's response, or a status that describes what is wrong with the request; a message
 //! is never decoded before it is complete, nor buffered beyond the limit.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -14,7 +15,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use member::errors;
-use member::request::{ResponsePermit, UNIT_BYTES, request_permit};
+use member::request::{EncodedFields, ResponsePermit, UNIT_BYTES, request_permit};
 use member::shared::call_timing::{self, Stage};
 use member::shared::fair_queue::Permit;
 use prost::Message;
@@ -63,10 +64,10 @@ where
 pub async fn respond<R: Message + 'static>(mut response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
     let permit = response.extensions_mut().remove::<ResponsePermit>();
     let mut reply = if permit.as_ref().is_some_and(|permit| permit.bytes() >= INLINE_ENCODING_BYTES) {
-        let encoded = tokio::task::spawn_blocking(|| encode_response(response)).await;
+        let encoded = tokio::task::spawn_blocking(move || encode_response(response, compresses)).await;
         encoded.unwrap_or_else(|_| Status::from(errors::stopped_while_deciding()).into_http())
     } else {
-        encode_response(response)
+        encode_response(response, compresses)
     };
     if compresses {
         Box::pin(compress(&mut reply)).await;
@@ -175,23 +176,44 @@ fn check_prefix(whole: &[u8], bytes_max: usize, is_compressed: bool) -> Result<(
 /// A message as it goes on the wire.
 pub fn framed(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
-    let announced = u32::try_from(length).map_err(|_| {
-        Status::resource_exhausted(format!("a response of {length} bytes exceeds gRPC's message size limit"))
-    })?;
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(announced);
+    put_prefix(&mut bytes, length)?;
     message.encode(&mut bytes).expect("the buffer has capacity for the message");
     Ok(bytes.into())
 }
 
-fn encode_response<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
-    let (metadata, message, _) = response.into_parts();
-    let message = match framed(&message) {
-        Ok(message) => message,
+fn put_prefix(out: &mut Vec<u8>, length: usize) -> Result<(), Status> {
+    let announced = u32::try_from(length).map_err(|_| {
+        Status::resource_exhausted(format!("a response of {length} bytes exceeds gRPC's message size limit"))
+    })?;
+    out.put_u8(0);
+    out.put_u32(announced);
+    Ok(())
+}
+
+/// The body for a message that begins with encoded fields. They are copied only if it `compresses` the message.
+fn body_after(first: EncodedFields, rest: &impl Message, compresses: bool) -> Result<UnaryBody, Status> {
+    let mut prefix = Vec::with_capacity(PREFIX_BYTES);
+    put_prefix(&mut prefix, first.bytes() + rest.encoded_len())?;
+    let mut pieces = first.0;
+    pieces.push(rest.encode_to_vec().into());
+    if compresses {
+        pieces.insert(0, prefix.into());
+        return Ok(UnaryBody::new(pieces.concat().into()));
+    }
+    Ok(UnaryBody { later: pieces.into(), ..UnaryBody::new(prefix.into()) })
+}
+
+fn encode_response<R: Message>(response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
+    let (metadata, message, mut extensions) = response.into_parts();
+    let body = match extensions.remove() {
+        Some(first) => body_after(first, &message, compresses),
+        None => framed(&message).map(UnaryBody::new),
+    };
+    let mut reply = match body {
+        Ok(body) => http::Response::new(body),
         Err(status) => return status.into_http(),
     };
-    let mut reply = http::Response::new(UnaryBody::new(message));
     *reply.headers_mut() = metadata.into_headers();
     reply.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     reply
@@ -217,18 +239,24 @@ enum Remaining {
 #[derive(Default)]
 pub struct UnaryBody {
     remaining: Remaining,
+    /// The further pieces of a large message.
+    later: VecDeque<Bytes>,
 }
 
 impl UnaryBody {
     /// One message as it goes on the wire.
     pub(crate) fn new(message: Bytes) -> Self {
-        Self { remaining: Remaining::Message(message) }
+        Self { remaining: Remaining::Message(message), later: VecDeque::new() }
     }
 
-    /// Bytes of the message that is still to be sent.
+    /// The size of the message, before any of it is sent.
     pub(crate) fn message_bytes(&self) -> u64 {
+        self.unsent_bytes().saturating_sub(PREFIX_BYTES) as u64
+    }
+
+    fn unsent_bytes(&self) -> usize {
         match &self.remaining {
-            Remaining::Message(message) => (message.len() - PREFIX_BYTES) as u64,
+            Remaining::Message(next) => next.len() + self.later.iter().map(Bytes::len).sum::<usize>(),
             Remaining::Trailers | Remaining::Nothing => 0,
         }
     }
@@ -241,7 +269,7 @@ impl Body for UnaryBody {
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Poll::Ready(match std::mem::take(&mut self.remaining) {
             Remaining::Message(message) => {
-                self.remaining = Remaining::Trailers;
+                self.remaining = self.later.pop_front().map_or(Remaining::Trailers, Remaining::Message);
                 Some(Ok(Frame::data(message)))
             }
             Remaining::Trailers => {
@@ -259,7 +287,9 @@ impl Body for UnaryBody {
 
     fn size_hint(&self) -> SizeHint {
         // No exact size, because a content-length would be sent then.
-        SizeHint::default()
+        let mut hint = SizeHint::new();
+        hint.set_lower(self.unsent_bytes() as u64);
+        hint
     }
 }
 

@@ -190,7 +190,7 @@ async fn relay(
 /// connection waits for its memory.
 async fn send_text(socket: &mut Socket, json: Bytes, permit: &ResponsePermit) -> Result<(), Error> {
     let (mut kind, mut rest) = (Data::Text, Pieces::cut(json).await);
-    while let Some(fragment) = rest.next(permit) {
+    while let Some(fragment) = rest.next(permit, 0) {
         let frame = Frame::message(fragment, OpCode::Data(kind), rest.is_empty());
         let mut sending = pin!(socket.send(Message::Frame(frame)));
         loop {

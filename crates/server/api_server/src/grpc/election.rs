@@ -3,24 +3,26 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use api::etcdserverpb::WatchCreateRequest;
+use api::mvccpb::{KeyValue, event::EventType};
 use api::v3electionpb as pb;
-use base::limits::RESPONSE_BYTES_MAX;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use member::convert;
 use member::errors::Error;
 use member::request::{Authorizer, Context, Kv, Reader, RequestPath};
-use member::shared::key_waits::{On, read_when_available};
+use member::shared::clients::ConnectionId;
+use member::shared::key_waits::On;
 use member::state::MemberState;
-use mvcc::{EventBudget, EventKind, KeyValue, Reject};
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::lock::TOKEN;
 use super::lock_queue::{self, QueueBackend};
+use super::watch_stream::{WatchService, WatchStream};
 use crate::grpc::recipe;
 
 /// Serves `v3electionpb.Election`.
@@ -31,24 +33,24 @@ pub(crate) struct ElectionService {
     reader: Arc<Reader>,
     kv: Arc<Kv>,
     queues: Arc<QueueBackend>,
+    watches: Arc<WatchService>,
 }
 
 impl ElectionService {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath, watches: &Arc<WatchService>) -> Self {
         Self {
             state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             reader: Arc::clone(&path.reader),
             kv: Arc::clone(&path.kv),
             queues: Arc::new(QueueBackend::new(path)),
+            watches: Arc::clone(watches),
         }
     }
 }
 
 /// The number of responses buffered for an observer.
 const OBSERVED_AHEAD: usize = 4;
-/// How much history an observer reads at once.
-const PAGE: EventBudget = EventBudget { events_max: 1000, bytes_max: RESPONSE_BYTES_MAX / 64 };
 
 // Messages and codes are etcd's. It sends Unknown by accident, because its server has no code for these errors.
 
@@ -103,11 +105,19 @@ impl pb::election_server::Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let context = self.authorizer.context(&request).unthrottled();
+        let context = self.authorizer.context(&request);
+        let connection = context.requester.connection();
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let (sender, responses) = mpsc::channel(OBSERVED_AHEAD);
-        let (state, reader) = (Arc::clone(&self.state), Arc::clone(&self.reader));
-        let observer = Observer { state, reader, context, prefix, sender };
+        let observer = Observer {
+            state: Arc::clone(&self.state),
+            reader: Arc::clone(&self.reader),
+            watches: Arc::clone(&self.watches),
+            context: context.unthrottled(),
+            connection,
+            prefix,
+            sender,
+        };
         tokio::spawn(async move {
             let sender = observer.sender.clone();
             tokio::select! {
@@ -132,7 +142,9 @@ impl pb::election_server::Election for ElectionService {
 struct Observer {
     state: Arc<MemberState>,
     reader: Arc<Reader>,
+    watches: Arc<WatchService>,
     context: Context,
+    connection: Option<ConnectionId>,
     prefix: Bytes,
     sender: mpsc::Sender<Result<pb::LeaderResponse, Status>>,
 }
@@ -149,7 +161,7 @@ impl Observer {
             if reported != Some(found) {
                 self.report(leader).await?;
             }
-            reported = Some((found.0, self.follow(&key, found.1, read_at).await?));
+            reported = Some((found.0, self.follow(key, found.1, read_at).await?));
         }
     }
 
@@ -159,7 +171,7 @@ impl Observer {
         loop {
             let response = self.reader.range(&self.context, recipe::first(&self.prefix)).await?.response;
             if let Some(kv) = response.result.kvs.into_iter().next() {
-                return Ok((kv, response.revision));
+                return Ok((convert::key_value(kv), response.revision));
             }
             wait.changed().await;
         }
@@ -167,33 +179,32 @@ impl Observer {
 
     /// Reports every value put after revision `read_at`, until the key is deleted. Returns the revision of the last one
     /// reported. Starting after `reported` instead would fail again and again once that revision is compacted.
-    async fn follow(&self, key: &Bytes, mut reported: Revision, read_at: Revision) -> Result<Revision, Status> {
-        let wait = self.state.key_waits.register(On::Key(key.clone()))?;
-        let mut from = Revision(read_at.0 + 1);
-        loop {
-            let page = match read_when_available(|| self.reader.key_history(&self.context, key, from, PAGE)).await {
-                Err(Error::Rejected(Reject::Compacted)) => return Ok(reported),
-                page => page?,
-            };
-            from = page.next;
-            for event in page.changes.into_iter().flat_map(|change| change.events) {
-                match event.kind {
-                    EventKind::Put => {
-                        reported = event.kv.mod_revision;
-                        self.report(event.kv).await?;
+    async fn follow(&self, key: Bytes, mut reported: i64, read_at: Revision) -> Result<i64, Status> {
+        let create = WatchCreateRequest { key, start_revision: read_at.0 + 1, ..Default::default() };
+        let mut watch = WatchStream::single(Arc::clone(&self.watches), self.context.clone(), self.connection, create)?;
+        while let Some((response, _)) = watch.try_next().await? {
+            if response.created && response.canceled {
+                return Err(Status::resource_exhausted(response.cancel_reason));
+            }
+            // After a compaction, the leader is read again. If the permission was revoked, that fails.
+            if response.canceled {
+                break;
+            }
+            for event in response.events {
+                match (event.r#type(), event.kv) {
+                    (EventType::Put, Some(kv)) => {
+                        reported = kv.mod_revision;
+                        self.report(kv).await?;
                     }
-                    EventKind::Delete => return Ok(reported),
+                    _ => return Ok(reported),
                 }
             }
-            if page.next > page.current {
-                wait.changed().await;
-            }
         }
+        Ok(reported)
     }
 
     async fn report(&self, kv: KeyValue) -> Result<(), Status> {
-        let header = self.state.header(kv.mod_revision);
-        let response = pb::LeaderResponse { header, kv: Some(convert::key_value(kv)) };
+        let response = pb::LeaderResponse { header: self.state.header(Revision(kv.mod_revision)), kv: Some(kv) };
         self.sender.send(Ok(response)).await.map_err(|_| Status::cancelled("the observer has disconnected"))
     }
 }

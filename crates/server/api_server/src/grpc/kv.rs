@@ -58,10 +58,10 @@ impl pb::kv_server::Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
-        let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await;
+        let ranged = self.reader.range_for_client(&context, convert::range_request(request.into_inner())).await;
         let ranged = ranged.map_err(|error| self.state.read_error(error))?;
         let header = self.state.header(ranged.response.revision);
-        Ok(with_permit(convert::range_response(header, ranged.response.result), ranged.permit))
+        Ok(ResponsePermit::attach(ranged.permit, ranged.encoded.into_range(header, ranged.response.result)))
     }
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;

@@ -97,10 +97,9 @@ pub(crate) struct WatchStream {
     context: request::Context,
     hub: Arc<LocalHub>,
     stream: StreamId,
-    requests: WatchRequests,
+    /// `None` once the client has closed its sending side. It still receives then.
+    requests: Option<WatchRequests>,
     input: InputReadiness,
-    /// The client has closed its sending side, but still receives.
-    is_input_closed: bool,
     read: Option<PendingPage>,
     /// The memory of the last page, until its response takes it.
     page_permit: Option<PagePermit>,
@@ -124,6 +123,27 @@ impl WatchStream {
         connection: ConnectionId,
         requests: WatchRequests,
     ) -> Result<Self, Error> {
+        Self::new(service, context, Some(connection), Some(requests))
+    }
+
+    /// A stream with one watch, for a call that a client has made on `connection`.
+    pub(crate) fn single(
+        service: Arc<WatchService>,
+        context: request::Context,
+        connection: Option<ConnectionId>,
+        create: pb::WatchCreateRequest,
+    ) -> Result<Self, Error> {
+        let mut stream = Self::new(service, context, connection, None)?;
+        stream.ahead.push_back(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        Ok(stream)
+    }
+
+    fn new(
+        service: Arc<WatchService>,
+        context: request::Context,
+        connection: Option<ConnectionId>,
+        requests: Option<WatchRequests>,
+    ) -> Result<Self, Error> {
         let hub = Arc::clone(&service.hub);
         let authorized_at = service.authorizer.generation();
         let stream = hub.open(connection).ok_or_else(errors::too_many_watch_streams)?;
@@ -134,7 +154,6 @@ impl WatchStream {
             stream,
             requests,
             input: InputReadiness::new(),
-            is_input_closed: false,
             read: None,
             page_permit: None,
             ahead: VecDeque::new(),
@@ -165,14 +184,15 @@ impl WatchStream {
     }
 
     fn may_receive(&mut self, task: &Context<'_>) -> bool {
-        !self.is_input_closed && self.input.may_have_input(task.waker())
+        self.requests.is_some() && self.input.may_have_input(task.waker())
     }
 
     /// Takes the next request from the connection, if it has arrived.
     fn receive(&mut self) -> Result<Option<pb::WatchRequest>, Error> {
-        match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
+        let Some(requests) = &mut self.requests else { return Ok(None) };
+        match Pin::new(requests).poll_next(&mut Context::from_waker(self.input.waker())) {
             Poll::Ready(Some(request)) => return request.map(Some).map_err(Error::Foreign),
-            Poll::Ready(None) => self.is_input_closed = true,
+            Poll::Ready(None) => self.requests = None,
             Poll::Pending => self.input.drained(),
         }
         Ok(None)

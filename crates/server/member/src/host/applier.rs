@@ -453,6 +453,7 @@ impl Applier {
             Err(fault) => return interrupted(fault),
         };
         apply.bound_responses(crate::memory::responses_bytes_max());
+        apply.move_references();
         // The target of a split learns its version only when it opens.
         let reached = version_before.max(self.dependencies.member_list.cluster_version());
         if matches!(thread, Thread::Apply(_)) && reached >= ClusterVersion::LARGE_DELETES {

@@ -11,8 +11,9 @@ use base::{Consistency, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{
-    Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, RangeRequest, RangeResponse, RangeResult,
-    RangeStream, Reject, ResponseLimit, Right, ScanLimit, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+    Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, PairSink, RangeRequest, RangeResponse,
+    RangeResult, RangeStream, Reject, ResponseLimit, Right, ScanLimit, SortOrder, SortTarget, Span, Txn, TxnResult,
+    View,
 };
 use parking_lot::Mutex;
 use procedures::consistency::Recency;
@@ -23,8 +24,8 @@ use procedures::remote::read::{self as remote, Snapshot, Stream};
 use super::authorizer::Verdict;
 use super::throttle::Throttle;
 use super::{
-    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, LocalMember, OnLearner, ResponsePermit,
-    ServerHost, Views, accesses,
+    AccessKind, Authorizer, BlockingReads, Context, EncodedFields, Feeds, KeyAccess, LocalMember, OnLearner,
+    PairEncoder, ResponsePermit, ServerHost, Views, accesses,
 };
 use crate::errors::{self, Error};
 use crate::limits::Charges;
@@ -40,7 +41,22 @@ pub(super) const INLINE_READ_BYTES: usize = 64 * 1024;
 /// The response to a range read, with the permit that it must hold if it is large.
 pub struct Ranged {
     pub response: RangeResponse,
+    /// The pairs before those of `response`. Only [`Reader::range_for_client`] returns any.
+    pub encoded: EncodedFields,
     pub permit: Option<ResponsePermit>,
+}
+
+/// What the caller of a read does with its pairs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Examine,
+    Send,
+}
+
+impl Purpose {
+    fn sink(self, encoder: &PairEncoder) -> Option<&dyn PairSink> {
+        (self == Self::Send).then_some(encoder)
+    }
 }
 
 /// The response to a read-only transaction, with the permit that it must hold if it is large.
@@ -116,14 +132,31 @@ pub struct Reader {
 impl Reader {
     /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
     pub fn range<'a>(&'a self, context: &'a Context, request: RangeRequest) -> BoxFuture<'a, Result<Ranged, Error>> {
+        self.range_to(Purpose::Examine, context, request)
+    }
+
+    /// Like [`Self::range`], but most pairs of a large response are encoded already.
+    pub fn range_for_client<'a>(
+        &'a self,
+        context: &'a Context,
+        request: RangeRequest,
+    ) -> BoxFuture<'a, Result<Ranged, Error>> {
+        self.range_to(Purpose::Send, context, request)
+    }
+
+    fn range_to<'a>(
+        &'a self,
+        purpose: Purpose,
+        context: &'a Context,
+        request: RangeRequest,
+    ) -> BoxFuture<'a, Result<Ranged, Error>> {
         Box::pin(async move {
             request.validate()?;
             let mut charges = self.throttle.admit_read(context, Subject::Range(&request)).await?;
             self.count(context, &request);
-            let ranged = self
-                .read(context, Subject::Range(&request), |source| self.read_range(context, source, &request))
-                .await?;
-            drop(charges.pay(|| range_bytes(&ranged.response.result)));
+            let read = |source| self.read_range(purpose, context, source, &request);
+            let ranged = self.read(context, Subject::Range(&request), read).await?;
+            drop(charges.pay(|| ranged.encoded.bytes() + range_bytes(&ranged.response.result)));
             Ok(ranged)
         })
     }
@@ -289,7 +322,7 @@ impl Reader {
         self.read_chunk(source, size).await
     }
 
-    /// Reads a page of the history of one key. The history includes every change that has woken a waiting request.
+    /// Reads a page of the history of one key.
     pub async fn key_history(
         &self,
         context: &Context,
@@ -322,7 +355,7 @@ impl Reader {
         let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
         let host = self.host(Some(level));
         let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
-        snapshot.range(&host, &count, response_bytes_max()).await?;
+        snapshot.range(&host, &count, response_bytes_max(), None).await?;
         Ok(())
     }
 
@@ -345,7 +378,7 @@ impl Reader {
         Ok(mvcc::events(&*view, query, budget)?)
     }
 
-    /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.
+    /// Reads up to the oracle's revision.
     async fn remote_history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
         let current = self.host(None).read_barrier(Vec::new()).await?;
         if query.from > current {
@@ -353,12 +386,7 @@ impl Reader {
         }
         let partitions =
             self.state.stores.routing.groups(&self.state.stores.routing.get().reach_of(&query.span, query.from));
-        let read = async {
-            self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
-        };
-        let Span::Key(key) = &query.span else { return read.await };
-        // A proclamation wakes all observers of an election.
-        self.state.key_histories.run((key.clone(), query.from, current, budget.events_max), read).await
+        self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
     /// Reads from holders, and reserves memory as the response grows. If there is none, it waits and starts again.
@@ -367,13 +395,15 @@ impl Reader {
         context: &Context,
         snapshot: Snapshot,
         subject: Subject<'_>,
-    ) -> Result<(Revision, OpResult, Option<ResponsePermit>), Error> {
+        purpose: Purpose,
+    ) -> Result<(Revision, EncodedFields, OpResult, Option<ResponsePermit>), Error> {
+        let encoder = PairEncoder::default();
         let mut turn = if accesses::reads_ranges(subject) { Some(self.blocking.remote_permit().await?) } else { None };
         let mut reservation = Mutex::new(self.blocking.reservation());
         loop {
             let result = {
                 let host = ServerHost { reservation: Some(&reservation), ..self.host(context.consistency) };
-                let reading = pin!(read_from_holders(&host, snapshot.clone(), subject));
+                let reading = pin!(read_from_holders(&host, snapshot.clone(), subject, purpose.sink(&encoder)));
                 match turn.take() {
                     Some(turn) => turn.hold_briefly(reading).await,
                     None => reading.await,
@@ -381,8 +411,9 @@ impl Reader {
             };
             match result {
                 Ok((revision, result)) => {
-                    let permit = reservation.into_inner().finish(result_bytes(&result));
-                    return Ok((revision, result, permit));
+                    let encoded = encoder.finish();
+                    let permit = reservation.into_inner().finish(encoded.bytes() + result_bytes(&result));
+                    return Ok((revision, encoded, result, permit));
                 }
                 Err(remote::Error::TooLarge) if reservation.get_mut().is_lacking() => {}
                 Err(error) => return Err(error.into()),
@@ -391,13 +422,19 @@ impl Reader {
         }
     }
 
-    async fn read_range(&self, context: &Context, source: Source, request: &RangeRequest) -> Result<Ranged, Error> {
+    async fn read_range(
+        &self,
+        purpose: Purpose,
+        context: &Context,
+        source: Source,
+        request: &RangeRequest,
+    ) -> Result<Ranged, Error> {
         let view = match source {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
-                return match boxed(self.read_remote(context, *snapshot, Subject::Range(request))).await? {
-                    (revision, OpResult::Range(result), permit) => {
-                        Ok(Ranged { response: RangeResponse { revision, result }, permit })
+                return match boxed(self.read_remote(context, *snapshot, Subject::Range(request), purpose)).await? {
+                    (revision, encoded, OpResult::Range(result), permit) => {
+                        Ok(Ranged { response: RangeResponse { revision, result }, encoded, permit })
                     }
                     _ => Err(errors::mismatched_response()),
                 };
@@ -406,28 +443,32 @@ impl Reader {
         if request.is_cheap() {
             let read = |view: &dyn View| ScanLimit::BRIEF.apply(|| mvcc::range_whole(view, request, INLINE_READ_BYTES));
             if let Some(response) = read_in(&self.state.stores, &view, read).transpose()?.flatten() {
-                return Ok(Ranged { response, permit: None });
+                return Ok(Ranged { response, encoded: EncodedFields::default(), permit: None });
             }
         }
         let (state, request) = (Arc::clone(&self.state), request.clone());
         let (counts, has_keys_from) =
             (self.blocking.list_counts(), view.has_keys_from(self.state.stores.routing.get(), &request));
         let read = move |limit: ResponseLimit<'_>| {
+            let encoder = PairEncoder::default();
+            let limit = ResponseLimit { sink: purpose.sink(&encoder), ..limit };
             let read = |view: &dyn View| counts.range_whole(view, &has_keys_from, &request, limit);
             let response = state.metrics.time_read(|| read_in(&state.stores, &view, read))?;
-            let bytes = response.as_ref().map(|response| range_bytes(&response.result));
-            Ok(response.zip(bytes))
+            let Some(response) = response else { return Ok(None) };
+            let encoded = encoder.finish();
+            let bytes = encoded.bytes() + range_bytes(&response.result);
+            Ok(Some(((response, encoded), bytes)))
         };
-        let (response, permit) = boxed(self.blocking.read_response(read)).await?;
-        Ok(Ranged { response, permit })
+        let ((response, encoded), permit) = boxed(self.blocking.read_response(read)).await?;
+        Ok(Ranged { response, encoded, permit })
     }
 
     async fn read_txn(&self, context: &Context, source: Source, txn: &Txn) -> Result<TxnRead, Error> {
         let view = match source {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
-                return match boxed(self.read_remote(context, *snapshot, Subject::Txn(txn))).await? {
-                    (revision, OpResult::Txn(result), permit) => Ok((revision, result, permit)),
+                return match boxed(self.read_remote(context, *snapshot, Subject::Txn(txn), Purpose::Examine)).await? {
+                    (revision, _, OpResult::Txn(result), permit) => Ok((revision, result, permit)),
                     _ => Err(errors::mismatched_response()),
                 };
             }
@@ -469,10 +510,11 @@ async fn read_from_holders(
     host: &ServerHost<'_>,
     snapshot: Snapshot,
     subject: Subject<'_>,
+    sink: Option<&dyn PairSink>,
 ) -> Result<(Revision, OpResult), remote::Error<Error>> {
     Ok(match subject {
         Subject::Range(range) => {
-            let RangeResponse { revision, result } = snapshot.range(host, range, response_bytes_max()).await?;
+            let RangeResponse { revision, result } = snapshot.range(host, range, response_bytes_max(), sink).await?;
             (revision, OpResult::Range(result))
         }
         Subject::Txn(txn) => {

@@ -71,7 +71,7 @@ impl Reservation {
             *held += bytes;
             *held <= UNRESERVED_BYTES || reservation.try_cover(*held)
         };
-        read(ResponseLimit { bytes_max: response_bytes_max(), reserve: &reserve })
+        read(ResponseLimit { bytes_max: response_bytes_max(), reserve: &reserve, sink: None })
     }
 
     pub(super) const fn is_lacking(&self) -> bool {

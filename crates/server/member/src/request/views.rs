@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, Revision};
+use base::{ClusterVersion, GroupId, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, ScanLimit, View};
 use node::protocol::{CallGrants, KnownGrants};
@@ -104,6 +104,10 @@ impl remote::RemoteReadHost for ServerHost<'_> {
     fn auth_version(&self) -> remote::AuthVersion {
         let access = &self.member.state.access.state;
         if access.is_fenced() { remote::AuthVersion::FENCED } else { remote::AuthVersion::of(&access.get().1) }
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.member.state.member_list.cluster_version()
     }
 
     fn may_read_directly(&self) -> bool {

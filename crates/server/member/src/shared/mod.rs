@@ -30,6 +30,5 @@ pub mod quota;
 pub mod readiness;
 pub mod requester;
 pub mod settings;
-pub mod single_flight;
 pub(crate) mod sliding;
 pub mod topology;

@@ -98,7 +98,8 @@ impl Requester {
         }
     }
 
-    pub(super) fn connection(&self) -> Option<ConnectionId> {
+    /// The connection of a client.
+    pub fn connection(&self) -> Option<ConnectionId> {
         self.session().map(|session| session.connection)
     }
 

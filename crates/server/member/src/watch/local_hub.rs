@@ -161,7 +161,7 @@ impl LocalHub {
     }
 
     /// Opens a stream on a client's connection, unless the node has reached its limit.
-    pub fn open(&self, owner: ConnectionId) -> Option<StreamId> {
+    pub fn open(&self, owner: Option<ConnectionId>) -> Option<StreamId> {
         if !self.streams.take() {
             return None;
         }
@@ -169,7 +169,7 @@ impl LocalHub {
         let stream = StreamId(inner.next_stream);
         inner.next_stream += 1;
         inner.hub.open(stream, clock::now());
-        inner.owners.insert(stream, owner);
+        inner.owners.extend(owner.map(|owner| (stream, owner)));
         // The hub's next deadline may be this stream's.
         self.queue.arrived.notify_one();
         Some(stream)

@@ -131,7 +131,7 @@ impl Client {
         tokio::spawn(Arc::clone(&hub).run(stopped));
         let publisher = Publisher::new(vec![Arc::clone(&hub)], None);
         let address = "10.0.0.1:1".parse().unwrap();
-        let stream = hub.open(Arc::new(Clients::default()).connected(address).connection.id).unwrap();
+        let stream = hub.open(Some(Arc::new(Clients::default()).connected(address).connection.id)).unwrap();
         Self { partitions, hub, publisher, stream, _stop: stop }
     }
 

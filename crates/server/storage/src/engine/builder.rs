@@ -142,7 +142,7 @@ impl EngineBuilder {
     fn write_batch(&mut self) -> Result<(), Fault> {
         let store = &self.store;
         let batch = std::mem::take(&mut self.batch);
-        check_rows(&batch)?;
+        check_rows(&store.blobs, &batch)?;
         store.disk_full.check(OPERATION, std::mem::take(&mut self.batch_bytes) as u64)?;
         let table_bytes = grown_table_bytes(self.written_bytes, store.options.table_bytes);
         let seqno = store.seqno.next();

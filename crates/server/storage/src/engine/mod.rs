@@ -191,9 +191,7 @@ impl LsmEngine {
     /// Allows the formats of a cluster version, which the data directory must have recorded already. Until this is
     /// called after opening, the engine writes large values in the format that every release can read.
     pub fn raise_format(&self, version: ClusterVersion) {
-        if version >= ClusterVersion::BLOBS {
-            self.current.read().blobs.enable();
-        }
+        self.current.read().blobs.raise_format(version);
     }
 
     /// Runs all maintenance: [`Self::flush_sealed`], then [`Self::compact`]. For callers that can wait or have only one
@@ -345,7 +343,7 @@ impl LsmEngine {
             number += 1;
         }
         let store = Store::create(&self.root, number, self.options, &self.caches)?;
-        store.blobs.enable_like(&self.store().blobs);
+        store.blobs.raise_format(self.store().blobs.version());
         Ok(EngineBuilder::new(space, store))
     }
 
@@ -462,7 +460,7 @@ impl LsmEngine {
         assert!(store.number() > current.number(), "a builder of another engine, or an old one");
         assert!(store.root() == self.root, "a builder of another engine");
         pointer::write(&OsDisk::new(&self.root, SyncMode::Durable), store.number())?;
-        store.blobs.enable_like(&current.blobs);
+        store.blobs.raise_format(current.blobs.version());
         let old = std::mem::replace(&mut *current, Arc::new(store));
         old.doom();
         Ok(())

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
-use super::blobs::{self, Blobs};
+use super::blobs::Blobs;
 use super::buffer::Buffer;
 use super::compaction::TableSizes;
 use super::compaction_strategy::urgent_runs;
@@ -249,7 +249,7 @@ impl Store {
 
     /// Writes a batch and publishes it. Small rows are copied: their bytes may be slices of much larger buffers.
     pub(super) fn write(&self, batch: Batch) -> Result<(), Fault> {
-        check_rows(&batch)?;
+        check_rows(&self.blobs, &batch)?;
         let _writer = self.writer.lock();
         let snapshots = self.snapshots.lock();
         let (active, buffer) = (Arc::clone(&snapshots.layers.active), snapshots.sealed_buffers);
@@ -651,14 +651,14 @@ impl Store {
 }
 
 /// Fails if the tree cannot store one of the rows.
-pub(super) fn check_rows(batch: &Batch) -> Result<(), Fault> {
+pub(super) fn check_rows(blobs: &Blobs, batch: &Batch) -> Result<(), Fault> {
     if let Some((key, _)) = batch.rows.iter().find(|(key, _)| key.is_empty() || key.len() > ROW_KEY_BYTES_MAX) {
         return Err(Fault::Refused(format!(
             "a row key of {} bytes cannot be stored: 1 to {ROW_KEY_BYTES_MAX} bytes are possible",
             key.len()
         )));
     }
-    if let Some((key, _)) = batch.rows.iter().find(|(key, value)| blobs::is_reserved(key, value.as_deref())) {
+    if let Some((key, _)) = batch.rows.iter().find(|(key, value)| blobs.is_reserved(key, value.as_deref())) {
         return Err(Fault::Refused(format!("row {key:?} cannot be stored: its encoding is reserved by the engine")));
     }
     Ok(())

@@ -263,14 +263,14 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
 /// Writes and seals one row that needs a blob.
 fn seal_large(store: &Store, fill: u8) -> Option<Bytes> {
     let value = Some(Bytes::from(vec![fill; store.options.inline_bytes_max + 1]));
-    store.blobs.enable();
+    store.blobs.raise_format(base::ClusterVersion::LATEST);
     store.write(Batch { rows: vec![("c".into(), value.clone())] }).expect("write");
     store.seal();
     value
 }
 
 fn blob_count(store: &Store) -> usize {
-    std::fs::read_dir(store.path.join(blobs::DIRECTORY)).expect("the blobs").count()
+    std::fs::read_dir(store.path.join(crate::engine::blobs::DIRECTORY)).expect("the blobs").count()
 }
 
 #[test]

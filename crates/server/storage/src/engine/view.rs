@@ -115,7 +115,9 @@ impl View for StoreView {
             (None, None) => self.get_in_tree(key).map_err(|error| self.store.fault("read", &error))?,
         };
         let row = row.map(|stored| self.store.blobs.resolve(key, stored)).transpose()?;
-        self.store.row_cache.found(key, self.seqno, row.as_ref());
+        if row.as_deref().and_then(mvcc::value_location).is_none() {
+            self.store.row_cache.found(key, self.seqno, row.as_ref());
+        }
         Ok(row)
     }
 

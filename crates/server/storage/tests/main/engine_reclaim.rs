@@ -242,3 +242,20 @@ fn rows_that_move_in_several_batches_do_not_count_twice() {
     write((0..KEYS).map(|number| (history_key(number), None)).collect());
     assert!(measure() < before / 4, "surveys count again");
 }
+
+#[test]
+fn only_a_thorough_reclamation_rewrites_a_small_tree_with_little_garbage() {
+    let directory = memory_directory();
+    let engine = open_latest(directory.path(), Garbage::OPTIONS).expect("an engine");
+    let write = |rows: Vec<(Bytes, Option<Bytes>)>| engine.write(Batch { rows }).expect("a write");
+    write((0..KEYS).map(|number| (key(0, 'c', number), Some(Bytes::from(vec![7; 250])))).collect());
+    engine.reclaim_all(Effort::Thorough).expect("a reclamation");
+    write(vec![(key(0, 'c', 7), None)]);
+    let rewrites = |effort| {
+        let mut reclamation = engine.begin_reclamation(effort).expect("a flush");
+        while !engine.survey() {}
+        engine.reclaim(&mut reclamation).expect("a step")
+    };
+    assert!(!rewrites(Effort::Proportionate));
+    assert!(rewrites(Effort::Thorough));
+}

@@ -9,6 +9,7 @@ mod engine_full;
 mod engine_groups;
 mod engine_growth;
 mod engine_model;
+mod engine_omitted;
 mod engine_probes;
 mod engine_reclaim;
 mod engine_salvage;

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Consistency, GroupId, Revision};
+use base::{ClusterVersion, Consistency, GroupId, Revision};
 use mvcc::partial::PAGE_BYTES_MAX;
 use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, Txn, TxnResult, View};
 use node::protocol::{CallGrants, KnownGrants, Request, Response};
@@ -128,6 +128,12 @@ impl remote::RemoteReadHost for SimHost {
         !self.is_importing()
     }
 
+    /// Without a readable replica of group 0, the member knows only that the cluster serves.
+    fn cluster_version(&self) -> ClusterVersion {
+        let Ok(view) = self.view(GroupId::META) else { return ClusterVersion::BASELINE };
+        mvcc::cluster_version(&*view).expect("a simulated store has a supported version")
+    }
+
     fn page_bytes(&self) -> usize {
         PAGE_BYTES[self.reads.page_size.get()]
     }
@@ -190,7 +196,7 @@ async fn attempt(host: &SimHost, reading: &Reading, level: Option<Consistency>) 
     };
     host.reads.note(Note::Count(Counter::RemoteReads));
     match reading {
-        Reading::Range(request) => Ok(ClientReply::Range(snapshot.range(host, request, usize::MAX).await?)),
+        Reading::Range(request) => Ok(ClientReply::Range(snapshot.range(host, request, usize::MAX, None).await?)),
         Reading::Txn(txn) => {
             let (revision, result) = snapshot.txn(host, txn, READ_BYTES_MAX).await?;
             Ok(ClientReply::Outcome(Outcome { revision, result: OutcomeResult::Txn(result) }))

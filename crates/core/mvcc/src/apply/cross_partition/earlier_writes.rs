@@ -22,6 +22,7 @@ use crate::model::span::Span;
 use crate::read::compare::{self, key_passes, order_passes};
 use crate::read::scan;
 use crate::store::engine::View;
+use crate::store::omitted_values::omit_values;
 use crate::store::rows;
 
 /// The last writers of a compared span that are examined on their own. Two can cause both results of a compare.
@@ -231,9 +232,9 @@ impl States {
     }
 
     fn current(view: &dyn View, compare: &Compare, key: &Bytes) -> Result<Self, Fault> {
-        Ok(match scan::point(view, key, None)? {
-            Some(row) => Self::exactly(target_of(&compare.target, &rows::read_version(key.clone(), &row)?)),
-            None => Self::ABSENT,
+        omit_values(!compare::needs_value(compare), || match scan::point(view, key, None)? {
+            Some(row) => Ok(Self::exactly(target_of(&compare.target, &rows::read_version(key.clone(), &row)?))),
+            None => Ok(Self::ABSENT),
         })
     }
 

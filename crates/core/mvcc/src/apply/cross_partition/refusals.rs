@@ -67,7 +67,7 @@ fn check_delete(
     }
     let mut fits = true;
     let mut is_first = true;
-    scan::visit(view, &span, None, &mut |key, row| {
+    scan::visit_headers(view, &span, None, &mut |key, row| {
         let bytes = charged_bytes(version, delete, &key, &row);
         fits = bytes <= *bytes_left || is_first;
         *bytes_left = bytes_left.saturating_sub(bytes);

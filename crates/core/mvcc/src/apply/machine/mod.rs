@@ -255,6 +255,12 @@ impl Apply<'_> {
         self.store.rows.defer_history(held_bytes_max);
     }
 
+    /// From now on, a large value that no response or change needs moves to history without being read: the batch has
+    /// the [abridged](crate::abridge_row) row of the view. It must then be written to the engine of that view.
+    pub const fn move_references(&mut self) {
+        self.store.rows.moves_references = true;
+    }
+
     /// The [deferred](Self::defer_history) rows. Call this after the last command, and write them before the batch.
     pub fn take_history_copies(&mut self) -> HistoryCopies {
         self.store.rows.take_history_copies()

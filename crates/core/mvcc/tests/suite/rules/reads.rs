@@ -253,7 +253,7 @@ fn a_read_reserves_the_memory_of_its_pairs_and_stops_if_there_is_none() {
             reserved.set(reserved.get() + bytes);
             reserved.get() <= available
         };
-        let limit = mvcc::ResponseLimit { bytes_max: usize::MAX, reserve: &reserve };
+        let limit = mvcc::ResponseLimit { bytes_max: usize::MAX, reserve: &reserve, sink: None };
         let range = (mvcc::range_whole(&*view, &request, limit).unwrap().is_some(), reserved.take());
         let outcome = mvcc::read_txn(&*view, &twice, limit).unwrap();
         [range, (outcome.result != OutcomeResult::ResponseTooLarge, reserved.take())]

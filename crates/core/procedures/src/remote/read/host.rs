@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{DecodeError, Fault, GroupId, Revision};
+use base::{ClusterVersion, DecodeError, Fault, GroupId, Revision};
 use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject};
 
@@ -84,6 +84,9 @@ pub trait RemoteReadHost: Member {
     /// Whether a holder's read barrier can replace that of this member. On a standby the member must apply the import
     /// cursor, and a learner must refuse the read.
     fn may_read_directly(&self) -> bool;
+
+    /// The cluster version in the local replica of group 0, which all holders support.
+    fn cluster_version(&self) -> ClusterVersion;
 
     /// The size of the pages to request.
     fn page_bytes(&self) -> usize;

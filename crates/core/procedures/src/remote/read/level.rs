@@ -75,10 +75,7 @@ pub(super) async fn without_confirmation<H: RemoteReadHost>(
 ) -> Result<At, Error<H::Error>> {
     let now = host.now();
     match host.freshness(|freshness| freshness.plan_at_holders(now, partitions, recency)) {
-        // Without a leader, the member's own barrier reports the cause.
-        HolderPlan::Current if is_one_call && host.may_read_directly() && host.has_leader() => {
-            Ok(At::Current(host.auth_version()))
-        }
+        HolderPlan::Current if let Some(at) = direct(host, is_one_call) => Ok(at),
         HolderPlan::Current => current(host).await.map(At::Exactly),
         HolderPlan::Confirm => confirm(host, partitions).await.map(At::Exactly),
         HolderPlan::AtLeast { revision, refresh } => {
@@ -89,6 +86,12 @@ pub(super) async fn without_confirmation<H: RemoteReadHost>(
             Ok(At::AtLeast(revision.max(host.complete_to(partitions))))
         }
     }
+}
+
+/// Leaves the read barrier to the holder, if that is possible. Without a leader, this member's own barrier reports the
+/// cause.
+pub(super) fn direct(host: &impl RemoteReadHost, is_one_call: bool) -> Option<At> {
+    (is_one_call && host.may_read_directly() && host.has_leader()).then(|| At::Current(host.auth_version()))
 }
 
 /// The oracle's current revision. Its grants are kept for the calls, so local and remote replicas settle concurrently.

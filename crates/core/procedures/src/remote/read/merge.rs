@@ -10,7 +10,7 @@ use base::GroupId;
 use bytes::Bytes;
 use futures_util::future::try_join;
 use mvcc::partial::{Assembler, Found, LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX, Page, Query};
-use mvcc::{KeyValue, PAIR_MEMORY_BYTES, RangeRequest, RangeResult, RangeStream, stored_bytes};
+use mvcc::{KeyValue, PAIR_MEMORY_BYTES, PairSink, RangeRequest, RangeResult, RangeStream, stored_bytes};
 use placement::PartitionId;
 
 use super::host::{Error, RemoteReadHost};
@@ -119,6 +119,29 @@ impl Merge {
         Ok(merge)
     }
 
+    /// Reads ranges of single keys with one call for each holder. Returns as many of the first ones as fit into a page.
+    pub(super) async fn open_keys<H: RemoteReadHost>(
+        host: &H,
+        partitions: &[GroupId],
+        at: At,
+        ranges: &[&RangeRequest],
+    ) -> Result<Vec<Self>, Error<H::Error>> {
+        let query = Query::Keys(ranges.iter().copied().cloned().collect());
+        let covered = scatter(host, partitions, &Request { at, query: Some(query) }).await?;
+        let header = Header::of(&covered);
+        let empty = |range: &&RangeRequest| Self { range: (*range).clone(), header, count: 0, sources: Vec::new() };
+        let mut merges: Vec<Self> = ranges.iter().map(empty).collect();
+        for response in covered.into_responses() {
+            let Body::Found(_, Found::Keys(pages)) = response.body else { return Err(Error::Mismatched("kind")) };
+            merges.truncate(pages.len());
+            for (merge, page) in merges.iter_mut().zip(pages).filter(|(_, page)| page.count > 0) {
+                merge.count = merge.count.saturating_add(page.count);
+                merge.sources.push(Source { kvs: page.kvs.into(), ..Source::default() });
+            }
+        }
+        Ok(merges)
+    }
+
     /// The next pair. `limit` is that of any page that must be requested for it.
     pub(super) async fn next<H: RemoteReadHost>(
         &mut self,
@@ -154,9 +177,10 @@ impl Merge {
         mut self,
         host: &H,
         budget: &mut Budget,
+        sink: Option<&dyn PairSink>,
     ) -> Result<RangeResult, Error<H::Error>> {
         let range = self.range.clone();
-        let mut assembler = Assembler::new(&range, budget.left);
+        let mut assembler = Assembler::new(&range, budget.left, sink);
         let mut offered = 0;
         while !assembler.is_full() {
             let Some(kv) = self.next(host, assembler.limit_after(offered)).await? else { break };

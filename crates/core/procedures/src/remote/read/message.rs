@@ -96,6 +96,7 @@ impl Request {
             None => Vec::new(),
             Some(Query::Page { range, .. }) => vec![span(&range.key, &range.range_end)],
             Some(Query::Compares(compares)) => compares.iter().map(|each| span(&each.key, &each.range_end)).collect(),
+            Some(Query::Keys(ranges)) => ranges.iter().map(|each| span(&each.key, &each.range_end)).collect(),
         }
     }
 
@@ -156,8 +157,9 @@ mod tests {
 
     use super::*;
 
-    fn requests() -> [(Request, &'static [u8]); 4] {
+    fn requests() -> [(Request, &'static [u8]); 5] {
         let range = RangeRequest { key: "a".into(), range_end: "b".into(), limit: 2, ..RangeRequest::default() };
+        let keys = Query::Keys(vec![RangeRequest { range_end: Bytes::new(), ..range.clone() }]);
         let page = Query::Page { range, counts: true, bytes_max: 128 };
         let (result, target) = (CompareResult::Less, CompareTarget::Version(1));
         let compares = Query::Compares(vec![Compare { key: "a".into(), range_end: Bytes::new(), result, target }]);
@@ -170,16 +172,19 @@ mod tests {
             ),
             (Request { at, query: Some(page) }, b"\x01\x0a\x02\x01\x01\x80\x01\0\x01a\x01b\x04\0\0\0\0\0\0\0"),
             (Request { at, query: Some(compares) }, b"\x01\x0a\x02\x02\x01\x01a\0\x02\0\x02"),
+            (Request { at, query: Some(keys) }, b"\x01\x0a\x02\x03\x01\0\x01a\0\x04\0\0\0\0\0\0\0"),
         ]
     }
 
-    fn responses() -> [(Response, &'static [u8]); 5] {
+    fn responses() -> [(Response, &'static [u8]); 6] {
         let with = |body| Response { partitions: vec![GroupId(1), GroupId(3)], revision: Revision(5), rules: 7, body };
         let (create_revision, mod_revision, lease) = (Revision(2), Revision(3), LeaseId(4));
         let kv = KeyValue { key: "a".into(), create_revision, mod_revision, version: 1, lease, value: "v".into() };
         let page = Found::Page(Page { kvs: vec![kv], count: 9, next: Some("b".into()) });
         let compares = Found::Compares(vec![Compared { has_keys: false, holds: true }]);
+        let keys = Found::Keys(vec![Page { kvs: Vec::new(), count: 0, next: None }]);
         [
+            (with(Body::Found(Revision(2), keys)), b"\x02\x01\x03\x0a\x07\x02\x04\x03\x01\0\0\0"),
             (with(Body::Settled), b"\x02\x01\x03\x0a\x07\x01"),
             (with(Body::Compacted), b"\x02\x01\x03\x0a\x07\x03"),
             (with(Body::UsersChanged), b"\x02\x01\x03\x0a\x07\x04"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{Consistency, GroupId, Revision};
 use mvcc::cross_partition::locked;
-use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Span, Txn, TxnResult};
+use mvcc::{ListCounts, Need, PairSink, RangeRequest, RangeResponse, RangeStream, Span, Txn, TxnResult};
 use placement::Reach;
 
 use super::host::{Error, RemoteReadHost};
@@ -95,11 +95,11 @@ impl Snapshot {
         let partitions = routing.groups(&subject.reach(&routing));
         // The ranges of a transaction need their revision first. Without compares, that would take a call of its own.
         let is_one_call = partitions.len() == 1 && !matches!(subject, Subject::Txn(txn) if txn.compares.is_empty());
-        let is_serializable_range = recency.is_serializable() && matches!(subject, Subject::Range(_));
-        if is_serializable_range && is_one_call && host.may_read_directly() && host.has_leader() {
-            return Ok(Self { recency, routing, partitions, at: At::Current(host.auth_version()), attempts: 1 });
-        }
-        let mut at = level::choose(host, &partitions, recency, is_one_call).await?;
+        // A range falls back from a direct read if no leader responds; see `Self::merge`.
+        let mut at = match level::direct(host, is_one_call) {
+            Some(at) if recency.is_serializable() && matches!(subject, Subject::Range(_)) => at,
+            _ => level::choose(host, &partitions, recency, is_one_call).await?,
+        };
         if matches!(at, At::AtLeast(_)) && partitions.len() > 1 {
             // Holders may be complete up to different revisions. All of them can serve the lowest.
             at = At::Exactly(Header::of(&scatter(host, &partitions, &Request { at, query: None }).await?).revision);
@@ -119,6 +119,7 @@ impl Snapshot {
         host: &H,
         request: &RangeRequest,
         bytes_max: usize,
+        sink: Option<&dyn PairSink>,
     ) -> Result<RangeResponse, Error<H::Error>> {
         let counts = (self.partitions.len() > 1).then(|| host.list_counts());
         let known_count = match &counts {
@@ -128,7 +129,7 @@ impl Snapshot {
         loop {
             let merge = self.merge(host, request, known_count).await?;
             let revision = merge.header.revision;
-            if let Some(result) = unless_overtaken(merge.assemble(host, &mut Budget::new(bytes_max)).await)? {
+            if let Some(result) = unless_overtaken(merge.assemble(host, &mut Budget::new(bytes_max), sink).await)? {
                 if let Some(counts) = counts {
                     counts.remember(
                         if request.revision > Revision(0) { request.revision } else { revision },

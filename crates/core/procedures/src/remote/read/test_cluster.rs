@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Index, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, Query};
 use mvcc::{AddedRules, Command, Compact, Joined, ListCounts, ReadError};
@@ -51,6 +51,7 @@ pub(super) struct Cluster {
     /// How many refreshes members were to run in the background.
     pub(super) refreshes: Cell<usize>,
     pub(super) may_read_directly: Cell<bool>,
+    pub(super) version: Cell<ClusterVersion>,
     /// Whether the oracle reports grants, which that of a standby does not.
     pub(super) has_grants: Cell<bool>,
     /// The users and roles of the cluster, and those that each member has received with its last read barrier.
@@ -90,6 +91,7 @@ impl Cluster {
             counted: Cell::new(0),
             refreshes: Cell::new(0),
             may_read_directly: Cell::new(seed % 2 == 1),
+            version: Cell::new(if seed % 5 == 4 { ClusterVersion::BASELINE } else { ClusterVersion::LATEST }),
             has_grants: Cell::new(!seed.is_multiple_of(3)),
             auth: Cell::default(),
             known_auth: RefCell::default(),
@@ -221,6 +223,10 @@ impl RemoteReadHost for Member<'_> {
 
     fn may_read_directly(&self) -> bool {
         self.cluster.may_read_directly.get()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.cluster.version.get()
     }
 
     fn page_bytes(&self) -> usize {

@@ -3,18 +3,18 @@
 use std::assert_matches;
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base::planted::{Defect, plant};
 use base::threshold::Thresholds;
-use base::{Consistency, NodeId, Prng, Revision};
+use base::{ClusterVersion, Consistency, NodeId, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX, Query};
 use mvcc::{
-    AddedRule, Command, Compare, CompareResult, CompareTarget, DeleteRange, Op, OutcomeResult, Put, RangeRequest,
-    RangeResponse, RangeStream, ReadError, Reject, RuleFate, SortOrder, SortTarget, Txn,
+    AddedRule, Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, OutcomeResult, PairSink, Put,
+    RangeRequest, RangeResponse, RangeStream, ReadError, Reject, RuleFate, SortOrder, SortTarget, Txn,
 };
 use placement::Reach;
 
@@ -44,7 +44,7 @@ fn open(member: &Member<'_>, subject: Subject<'_>, level: Consistency) -> Result
 }
 
 fn read(member: &Member<'_>, request: &RangeRequest, level: Consistency) -> Result<RangeResponse, Failed> {
-    ready(open(member, Subject::Range(request), level)?.range(member, request, usize::MAX))
+    ready(open(member, Subject::Range(request), level)?.range(member, request, usize::MAX, None))
 }
 
 fn stream(member: &Member<'_>, request: &RangeRequest) -> Result<Stream, Failed> {
@@ -165,7 +165,7 @@ fn check_range(cluster: &Cluster, member: &Member<'_>, request: &RangeRequest, b
     let snapshot = open(member, Subject::Range(request), STRONG).unwrap();
     let expected = mvcc::range_whole(&cluster.joined(), request, bytes_max).map_err(Failed::from);
     let expected = expected.and_then(|response| response.ok_or(Error::TooLarge));
-    compare(request, ready(snapshot.range(member, request, bytes_max)), expected)
+    compare(request, ready(snapshot.range(member, request, bytes_max, None)), expected)
 }
 
 fn check_stream(cluster: &Cluster, member: &Member<'_>, request: &RangeRequest) -> Result<(), String> {
@@ -451,6 +451,57 @@ fn a_linearizable_read_of_one_partition_passes_one_barrier() {
         let response = read(&cluster.member(1), &span("00/key", ""), STRONG).unwrap();
         assert_eq!((response.revision, response.result.kvs[0].mod_revision), (written, written));
         assert_eq!(cluster.barriers.take().len(), barriers);
+    }
+}
+
+#[test]
+fn a_serializable_read_of_one_partition_makes_one_call() {
+    let cluster = filled(1);
+    let (member, request) = (&cluster.member(1), span("00/key", ""));
+    let written = put(&cluster, "00/key", "new");
+    let snapshot = ready(Snapshot::open(member, Subject::Range(&request), Recency::SERIALIZABLE)).unwrap();
+    assert_eq!(ready(snapshot.range(member, &request, usize::MAX, None)).unwrap().revision, written);
+    assert_eq!(cluster.replies.take().len(), 1);
+}
+
+#[test]
+fn a_transaction_reads_its_single_keys_with_one_call_for_each_holder() {
+    let gets = |count: usize| (0..count).map(|number| Op::Range(span(format!("{number:02}/key"), ""))).collect();
+    for (version, value_bytes, calls) in [(7, 1, 1..=3), (6, 1, 50..=50), (7, 100_000, 40..=53)] {
+        let cluster = filled(value_bytes);
+        cluster.version.set(ClusterVersion(version));
+        check_txn(&cluster, &cluster.member(1), &Txn { success: gets(50), ..Txn::default() }, usize::MAX).unwrap();
+        let replies = cluster.replies.take();
+        assert!(calls.contains(&replies.len()), "version {version}: {replies:?}");
+        assert!(replies.iter().all(|bytes| *bytes <= PAGE_BYTES_MAX), "{replies:?}");
+    }
+}
+
+#[derive(Default)]
+struct Sink(Mutex<Vec<KeyValue>>);
+
+impl PairSink for Sink {
+    fn clear(&self) {
+        self.0.lock().unwrap().clear();
+    }
+
+    fn append(&self, kvs: Vec<KeyValue>) {
+        self.0.lock().unwrap().extend(kvs);
+    }
+}
+
+#[test]
+fn a_sink_has_the_first_pairs_of_the_last_attempt() {
+    let cluster = &filled(100_000);
+    let member = &cluster.member(1);
+    for limit in [0, 6, 7, 39, 40] {
+        let (request, sink) = (RangeRequest { limit, ..everything() }, Sink::default());
+        compact_between_pages(cluster, 1);
+        let snapshot = open(member, Subject::Range(&request), STRONG).unwrap();
+        let mut response = ready(snapshot.range(member, &request, usize::MAX, Some(&sink))).unwrap();
+        assert!((1..=4).contains(&response.result.kvs.len()), "limit {limit}");
+        response.result.kvs.splice(..0, sink.0.into_inner().unwrap());
+        assert!(Ok(response) == mvcc::range(&cluster.joined(), &request), "limit {limit}");
     }
 }
 

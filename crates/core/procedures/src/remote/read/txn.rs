@@ -3,7 +3,9 @@
 //! Invariant: compares and ranges are all read at one revision, so no locks are needed. One round evaluates the
 //! compares of all branches. The ranges of the chosen ones follow, each from the partitions that hold its keys.
 
-use base::{GroupId, Revision};
+use std::collections::BTreeSet;
+
+use base::{ClusterVersion, GroupId, Revision};
 use futures_util::future::join_all;
 use mvcc::partial::{Compared, Found, Query};
 use mvcc::{Compare, Op, OpOutcome, OpResult, RangeRequest, RangeResult, State, Txn, TxnResult};
@@ -41,22 +43,39 @@ pub(super) async fn run<H: RemoteReadHost>(
     }
 
     let (mut results, mut budget) = (Vec::new(), Budget::new(bytes_max));
-    for batch in ranges.chunks(CONCURRENT_RANGES_MAX) {
-        let (at, page_bytes) = (At::Exactly(header.revision), host.page_bytes() / batch.len());
-        let mut opening = Vec::new();
-        for range in batch {
-            let partitions = routing.groups(&routing.reach(&range.key, &range.range_end, range.revision));
-            opening.push(Merge::open(host, partitions, at, range, None, page_bytes));
-        }
-        for merge in join_all(opening).await {
-            let merge = merge?;
+    let at = At::Exactly(header.revision);
+    let mut joins_keys = host.cluster_version() >= ClusterVersion::BATCHED_REQUESTS;
+    while results.len() < ranges.len() {
+        let rest = &ranges[results.len()..];
+        let keys = rest.iter().take_while(|range| range.range_end.is_empty()).count();
+        // A few keys would only delay the ranges that follow them.
+        let merges = if joins_keys && keys >= rest.len().clamp(2, CONCURRENT_RANGES_MAX) {
+            let partitions: BTreeSet<_> = rest[..keys].iter().flat_map(|range| partitions_of(routing, range)).collect();
+            let merges = Merge::open_keys(host, &Vec::from_iter(partitions), at, &rest[..keys]).await?;
+            // Large values take fewer round trips in concurrent calls.
+            joins_keys = merges.len() == keys;
+            merges
+        } else {
+            let batch = &rest[..rest.len().min(CONCURRENT_RANGES_MAX)];
+            let page_bytes = host.page_bytes() / batch.len();
+            let mut opening = Vec::new();
+            for range in batch {
+                opening.push(Merge::open(host, partitions_of(routing, range), at, range, None, page_bytes));
+            }
+            join_all(opening).await.into_iter().collect::<Result<_, _>>()?
+        };
+        for merge in merges {
             header.rules = header.rules.max(merge.header.rules);
-            let result = merge.assemble(host, &mut budget).await?;
+            let result = merge.assemble(host, &mut budget, None).await?;
             budget.deduct::<H::Error>(&result)?;
             results.push(result);
         }
     }
     Ok((branch.response(header.revision, &mut results.into_iter()), header))
+}
+
+fn partitions_of(routing: &Routing, range: &RangeRequest) -> Vec<GroupId> {
+    routing.groups(&routing.reach(&range.key, &range.range_end, range.revision))
 }
 
 /// Whether each compare holds.

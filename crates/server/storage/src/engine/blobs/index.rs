@@ -88,6 +88,10 @@ impl Index {
         self.counts.range(numbered(0)..=numbered(u64::MAX)).next_back().map(|((_, found), _)| *found)
     }
 
+    pub(super) fn has_blob(&self, space: Space, reference: Reference) -> bool {
+        self.counts.contains_key(&(space, reference))
+    }
+
     pub(super) fn numbers(&self) -> BTreeSet<u64> {
         self.counts.keys().map(|(_, reference)| reference.number).collect()
     }

@@ -2,7 +2,8 @@
 //! compactions do not rewrite the value, and a version that moves to history keeps its file. See decision 0030.
 //!
 //! Invariant: a blob is durable before the tables that refer to it. It is deleted only after the removal of its last
-//! reference is durable, and when no view can read it. References never leave the engine.
+//! reference is durable, and when no view can read it. A reference leaves the engine only for a reader that
+//! [omits values](mvcc::omit_values), and returns only in a history row, while its current row still refers to it.
 //!
 //! - `reference`: what the tree stores. `files`: the directory of blobs.
 //! - `index`: which rows refer to which blob. `update`: the changes that one flush makes to all of these.
@@ -16,11 +17,12 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use base::Fault;
+use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 use lsm_tree::{SeqNo, SequenceNumberCounter, Tree};
+use mvcc::{HISTORY_ROWS, Space, row_kind};
 use parking_lot::{Mutex, RwLock};
 
 use super::damage::Damage;
@@ -41,11 +43,6 @@ pub(super) fn is_large(key: &[u8], value: &[u8], inline_bytes_max: usize) -> boo
     value.len() > inline_bytes_max && key.len() <= KEY_BYTES_MAX && is_version(key)
 }
 
-/// Whether a row would be mistaken for a reference or an index row. The state machine writes no such rows.
-pub(super) fn is_reserved(key: &[u8], value: Option<&[u8]>) -> bool {
-    is_index_key(key) || value.is_some_and(|value| Reference::in_row(key, value).is_some())
-}
-
 /// The blobs of one tree.
 pub(super) struct Blobs {
     files: Files,
@@ -56,7 +53,8 @@ pub(super) struct Blobs {
     /// The tree's counter, which also numbers the blobs.
     seqno: SequenceNumberCounter,
     inline_bytes_max: usize,
-    is_enabled: AtomicBool,
+    /// The cluster version whose formats may be written.
+    version: AtomicU32,
     damage: Damage,
 }
 
@@ -88,24 +86,43 @@ impl Blobs {
             obsolete: Mutex::default(),
             seqno: seqno.clone(),
             inline_bytes_max,
-            is_enabled: AtomicBool::new(false),
+            version: AtomicU32::new(ClusterVersion::FIRST.0),
             damage,
         })
     }
 
-    /// Allows new blobs. Existing ones are read and deleted in any case.
-    pub(super) fn enable(&self) {
-        self.is_enabled.store(true, Ordering::Release);
+    /// Allows new blobs in the formats of this version. Existing ones are read and deleted in any case.
+    pub(super) fn raise_format(&self, version: ClusterVersion) {
+        self.version.fetch_max(version.0, Ordering::Release);
     }
 
-    /// Allows new blobs if `other` does.
-    pub(super) fn enable_like(&self, other: &Self) {
-        self.is_enabled.fetch_or(other.is_enabled.load(Ordering::Acquire), Ordering::Release);
+    pub(super) fn version(&self) -> ClusterVersion {
+        ClusterVersion(self.version.load(Ordering::Acquire))
     }
 
-    /// The value of a row, given what the tree stores for it.
+    /// Whether a row would be mistaken for an index row, or for a reference other than one that moves to history.
+    pub(super) fn is_reserved(&self, key: &[u8], value: Option<&[u8]>) -> bool {
+        let Some(reference) = value.and_then(|value| Reference::in_row(key, value)) else { return is_index_key(key) };
+        row_kind(key[0]) != HISTORY_ROWS || !self.index.read().has_blob(Space::with(key), reference)
+    }
+
+    /// The value of a row, given what the tree stores for it. An abridged row suffices if values are omitted.
     pub(super) fn resolve(&self, key: &[u8], stored: Bytes) -> Result<Bytes, Fault> {
-        Reference::in_row(key, &stored).map_or(Ok(stored), |reference| self.read(reference))
+        match Reference::in_row(key, &stored) {
+            Some(reference) if !mvcc::are_values_omitted() || mvcc::value_location(&stored).is_none() => {
+                self.read(reference)
+            }
+            _ => Ok(stored),
+        }
+    }
+
+    /// What the tree stores for a value that is in a blob.
+    fn encode(&self, reference: Reference, value: &[u8]) -> Vec<u8> {
+        let location = reference.encode();
+        if self.version() < ClusterVersion::BLOB_HEADERS {
+            return location;
+        }
+        mvcc::abridge_row(value, &location).unwrap_or(location)
     }
 
     /// The keys of the rows that refer to each blob.
@@ -138,7 +155,7 @@ impl Blobs {
         if is_large(key, value, self.inline_bytes_max)
             && let Some(reference) = self.index.read().get(key)
         {
-            return Cow::Owned(reference.encode());
+            return Cow::Owned(self.encode(reference, value));
         }
         Cow::Borrowed(value)
     }

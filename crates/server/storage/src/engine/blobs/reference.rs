@@ -3,7 +3,9 @@
 //! ```text
 //! FF "BLB" | number u64 | length u64 | XXH3 u64        little-endian
 //! ```
-//! Invariant: no other current or history row looks like this, since those of the state machine start with 0 or 1.
+//! From cluster version 7, it is the location in an [abridged row](mvcc::abridge_row).
+//!
+//! Invariant: no other current or history row looks like either, since whole rows start with 0 or 1.
 
 use bytes::Buf;
 use mvcc::{CURRENT_ROWS, HISTORY_ROWS, row_kind};
@@ -31,6 +33,7 @@ impl Reference {
 
     /// The reference that a row of the tree holds, if any.
     pub(super) fn in_row(key: &[u8], stored: &[u8]) -> Option<Self> {
+        let stored = mvcc::value_location(stored).unwrap_or(stored);
         if stored.len() != ENCODED_BYTES || !is_version(key) {
             return None;
         }

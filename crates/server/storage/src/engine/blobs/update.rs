@@ -4,9 +4,8 @@
 //! Concurrent updates concern different groups, so none releases a blob that another is about to reuse.
 
 use std::fs::File;
-use std::sync::atomic::Ordering;
 
-use base::Fault;
+use base::{ClusterVersion, Fault};
 use lsm_tree::SeqNo;
 use mvcc::Space;
 
@@ -40,13 +39,17 @@ impl<'a> Update<'a> {
     /// Converts a row to what the tree stores. Rows must come in key order.
     pub(in crate::engine) fn row(&mut self, row: (&[u8], SeqNo, Option<&[u8]>)) -> Result<Row, Fault> {
         let (key, seqno, value) = row;
+        if let Some(moved) = value.and_then(|value| Reference::in_row(key, value)) {
+            self.changes.push((key.to_vec(), Some(moved)));
+            return Ok(tree_row(row));
+        }
         if let Some(value) = value
             && is_large(key, value, self.blobs.inline_bytes_max)
-            && self.blobs.is_enabled.load(Ordering::Acquire)
+            && self.blobs.version() >= ClusterVersion::BLOBS
         {
             let reference = self.find_or_create(Space::with(key), value)?;
             self.changes.push((key.to_vec(), Some(reference)));
-            return Ok(tree_row((key, seqno, Some(&reference.encode()))));
+            return Ok(tree_row((key, seqno, Some(&self.blobs.encode(reference, value)))));
         }
         if self.has_references && is_version(key) && self.blobs.index.read().get(key).is_some() {
             self.changes.push((key.to_vec(), None));

@@ -200,7 +200,7 @@ impl Participant<'_> {
                 txn::Span::Range(from, Some(end)) => Span::Range(from, end),
                 txn::Span::Range(from, None) => Span::From(from),
             };
-            scan::visit(&self.store.rows, &span, None, &mut |key, row| {
+            scan::visit_headers(&self.store.rows, &span, None, &mut |key, row| {
                 cascade.bytes += deleted_bytes(&key, &row);
                 Ok(if cascade.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
