@@ -55,7 +55,7 @@ impl Input {
     /// settings instead of `auto`. Otherwise it gets as many ranges as it had partitions, or more if those are large.
     ///
     /// # Errors
-    /// As for [`Input::open`].
+    /// As for [`summary`](crate::summary).
     pub fn automatic_layout(&self, auto: Auto, progress: &dyn Progress) -> Result<Layout, Fault> {
         let saved = self.origin().layout;
         let (auto, step, mut sample) = (saved.auto().unwrap_or(auto), ("Choosing bounds", progress), Sample::default());

@@ -74,6 +74,8 @@ fn convert(file: &Path, scratch: &Path, part: &Path, progress: &dyn Progress) ->
     let mut builder = engine.builder(Space::FIRST)?;
     read(file, ("Reading", progress), |key, row| builder.ingest([(key, row)]))?;
     engine.install(builder.finish(&Mark::default())?)?;
+    // This loads the current rows into memory if they fit. They are looked up for each event.
+    engine.maintain()?;
     let (keys, metadata) = (mvcc::state(&*engine.view())?.keys, metadata(&*engine.view())?);
     let changes = Changes::sort(&engine, &|sorted| progress.report("Sorting", sorted, keys));
     let changes = changes.map_err(|fault| unusable(file, fault))?;

@@ -16,10 +16,13 @@ use procedures::backup::Origin;
 use storage::SnapshotFile;
 use storage::disk::io_fault;
 
-use crate::progress::{Progress, Unobserved};
+use crate::progress::Progress;
 
 /// The first bytes of a compressed snapshot, as an archive has them.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// The first byte of the rows that describe a store.
+const ABOUT_STORE: u8 = mvcc::STATE_ROW[0];
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -50,7 +53,7 @@ pub struct InputOptions {
     pub etcd_wal_dir: Option<PathBuf>,
 }
 
-/// A snapshot or a data directory whose checksums have been verified.
+/// A snapshot or a data directory that is about to be restored.
 pub struct Input {
     pub(crate) path: PathBuf,
     pub(crate) format: Format,
@@ -59,19 +62,52 @@ pub struct Input {
 /// The program that wrote an [`Input`], with what was read so far.
 #[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum Format {
-    Sinew(Summary),
+    Sinew(Description),
     Etcd(Box<Source>),
 }
 
+/// What a snapshot of Sinew records about itself; see [`Summary`].
+pub(crate) struct Description {
+    pub(crate) revision: Revision,
+    origin: Option<Origin>,
+    is_compacted: bool,
+    pub(crate) limits: mvcc::LimitSet,
+}
+
+impl Description {
+    /// Reads it from the rows about the store.
+    fn of(file: &Path, rows: &[(Bytes, Bytes)]) -> Result<Self, Fault> {
+        let (mut state, mut origin, mut limits) = (None, None, None);
+        for (key, value) in rows {
+            state = mvcc::state_in(key, value)?.or(state);
+            origin = Origin::in_row(key, value)?.or(origin);
+            limits = mvcc::LimitSet::in_row(key, value).map_err(|fault| unusable(file, fault))?.or(limits);
+        }
+        let state =
+            state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
+        Ok(Self {
+            revision: state.revision,
+            // An older release restores the row as data, and saves it again with its own snapshots.
+            origin: origin.filter(|origin| origin.revision == state.revision),
+            is_compacted: state.compacted == state.revision,
+            limits: limits.unwrap_or_default(),
+        })
+    }
+}
+
 impl Input {
-    /// Opens and verifies `path`.
+    /// Opens `path`. A file of etcd is verified now, and one of Sinew while it is restored.
     ///
     /// # Errors
-    /// [`Fault::Refused`] if it is not a snapshot, or one of etcd's that cannot be used; [`Fault::Corrupt`] if it is
-    /// truncated or altered, or if no member can start from it; [`Fault::Io`].
+    /// As for [`summary`].
     pub fn open(path: &Path, options: &InputOptions, progress: &dyn Progress) -> Result<Self, Fault> {
         let format = match etcd_kind(path)? {
-            None => Format::Sinew(read(path, ("Verifying", progress), |_, _| Ok(()))?),
+            None => {
+                let position = Cell::new(0);
+                progress.report("Opening", 0, 0)?;
+                let (snapshot, _) = open_snapshot(path, &position)?;
+                Format::Sinew(Description::of(path, &snapshot.skim(ABOUT_STORE)?)?)
+            }
             Some(_) => {
                 progress.report("Verifying", 0, 0)?;
                 Format::Etcd(Box::new(open_etcd(path, options)?))
@@ -80,34 +116,12 @@ impl Input {
         Ok(Self { path: path.to_owned(), format })
     }
 
-    /// Summarizes the contents. For etcd's files, this reads and verifies all of them.
-    ///
-    /// # Errors
-    /// As for [`Input::open`].
-    pub fn summary(&self, progress: &dyn Progress) -> Result<Summary, Fault> {
-        let source = match &self.format {
-            Format::Sinew(summary) => return Ok(summary.clone()),
-            Format::Etcd(source) => source,
-        };
-        visit_etcd(source, ("Verifying", progress), |_| Ok(()))?;
-        let (status, metadata) = (source.status().map_err(refused)?, source.metadata());
-        Ok(Summary {
-            hash: status.hash,
-            revision: metadata.revision.0,
-            keys: status.total_keys,
-            bytes: status.total_bytes,
-            origin: None,
-            limits: mvcc::LimitSet::default(),
-            is_compacted: metadata.compaction_floor == metadata.revision,
-        })
-    }
-
     /// The cluster that was saved. Unless the input describes it, it is assumed to have one partition.
     #[must_use]
     pub fn origin(&self) -> Origin {
         match &self.format {
-            Format::Sinew(Summary { origin: Some(origin), .. }) => origin.clone(),
-            Format::Sinew(summary) => Origin::single(Revision(summary.revision)),
+            Format::Sinew(Description { origin: Some(origin), .. }) => origin.clone(),
+            Format::Sinew(description) => Origin::single(description.revision),
             Format::Etcd(source) => Origin::single(source.metadata().revision),
         }
     }
@@ -115,7 +129,7 @@ impl Input {
     /// Whether the cluster may have had several partitions that the input does not record.
     #[must_use]
     pub fn may_omit_partitions(&self) -> bool {
-        matches!(&self.format, Format::Sinew(Summary { origin: None, is_compacted: true, .. }))
+        matches!(&self.format, Format::Sinew(Description { origin: None, is_compacted: true, .. }))
     }
 
     /// Whether etcd wrote the input.
@@ -125,12 +139,28 @@ impl Input {
     }
 }
 
-/// Verifies a snapshot and summarizes its contents.
+/// Verifies a snapshot or a data directory, and summarizes its contents.
 ///
 /// # Errors
-/// As for [`Input::open`].
-pub fn summary(file: &Path) -> Result<Summary, Fault> {
-    Input::open(file, &InputOptions::default(), &Unobserved)?.summary(&Unobserved)
+/// [`Fault::Refused`] if it is not a snapshot, or one of etcd's that cannot be used; [`Fault::Corrupt`] if it is
+/// truncated or altered, or if no member can start from it; [`Fault::Io`].
+pub fn summary(path: &Path, options: &InputOptions, progress: &dyn Progress) -> Result<Summary, Fault> {
+    if etcd_kind(path)?.is_none() {
+        return read(path, ("Verifying", progress), |_, _| Ok(()));
+    }
+    progress.report("Verifying", 0, 0)?;
+    let source = open_etcd(path, options)?;
+    visit_etcd(&source, ("Verifying", progress), |_| Ok(()))?;
+    let (status, metadata) = (source.status().map_err(refused)?, source.metadata());
+    Ok(Summary {
+        hash: status.hash,
+        revision: metadata.revision.0,
+        keys: status.total_keys,
+        bytes: status.total_bytes,
+        origin: None,
+        limits: mvcc::LimitSet::default(),
+        is_compacted: metadata.compaction_floor == metadata.revision,
+    })
 }
 
 /// The name of a step, and the observer of its progress.
@@ -189,41 +219,35 @@ pub(crate) fn read(
     (step, progress): Step<'_>,
     mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>,
 ) -> Result<Summary, Fault> {
-    let input = File::open(file).map_err(|error| io_fault("open", file, &error))?;
-    let bytes = input.metadata().map_err(|error| io_fault("stat", file, &error))?.len();
     let position = Cell::new(0);
-    let input = decompressed(Counted { input, position: &position }).map_err(|error| io_fault("read", file, &error))?;
-    let mut snapshot = SnapshotFile::open(input, &file.display().to_string())?;
-    let (mut hash, mut keys, mut state) = (0, 0, None);
+    let (mut snapshot, bytes) = open_snapshot(file, &position)?;
+    let (mut hash, mut keys) = (0, 0);
     let mut verifier = mvcc::Verifier::default();
-    let (mut origin, mut limits) = (None, None);
+    let mut about_store = Vec::new();
     while let Some(rows) = snapshot.next_rows()? {
         for (key, value) in rows {
-            state = mvcc::state_in(&key, &value)?.or(state);
-            origin = Origin::in_row(&key, &value)?.or(origin);
-            limits = mvcc::LimitSet::in_row(&key, &value).map_err(|fault| unusable(file, fault))?.or(limits);
-            keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
+            match key.first() {
+                Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS)) => keys += 1,
+                Some(&ABOUT_STORE) => about_store.push((key.clone(), value.clone())),
+                _ => {}
+            }
             hash = mvcc::append_hash(hash, &key, &value);
             let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
             each(key, value)?;
         }
         progress.report(step, position.get(), bytes)?;
     }
-    let state =
-        state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
+    let Description { revision, origin, is_compacted, limits } = Description::of(file, &about_store)?;
     verifier.finish().map_err(|fault| unusable(file, fault))?;
-    // An older release restores the row as data, and saves it again with its own snapshots.
-    let origin = origin.filter(|origin| origin.revision == state.revision);
-    let is_compacted = state.compacted == state.revision;
-    Ok(Summary {
-        hash,
-        revision: state.revision.0,
-        keys,
-        bytes,
-        origin,
-        is_compacted,
-        limits: limits.unwrap_or_default(),
-    })
+    Ok(Summary { hash, revision: revision.0, keys, bytes, origin, is_compacted, limits })
+}
+
+/// Returns the size of the file too. `position` follows the bytes that are read from it.
+fn open_snapshot<'a>(file: &Path, position: &'a Cell<u64>) -> Result<(SnapshotFile<Box<dyn Read + 'a>>, u64), Fault> {
+    let input = File::open(file).map_err(|error| io_fault("open", file, &error))?;
+    let bytes = input.metadata().map_err(|error| io_fault("stat", file, &error))?.len();
+    let input = decompressed(Counted { input, position }).map_err(|error| io_fault("read", file, &error))?;
+    Ok((SnapshotFile::open(input, &file.display().to_string())?, bytes))
 }
 
 /// A file, and the number of bytes that were read from it.

@@ -26,7 +26,7 @@ mod seed_data;
 pub use export::{Exported, export_to_etcd};
 pub use hash::hash;
 pub use input::{Input, InputOptions, Summary, summary};
-pub use progress::Progress;
+pub use progress::{Progress, Unobserved};
 pub use recover::at_start::{before_start, record_start};
 pub use recover::{RecoverOptions, Recovered, RecoverySource, recover};
 pub use replay::Replay;

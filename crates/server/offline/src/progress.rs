@@ -13,7 +13,7 @@ pub trait Progress {
 
 /// For an operation that nobody observes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unobserved;
+pub struct Unobserved;
 
 impl Progress for Unobserved {
     fn report(&self, _: &'static str, _: u64, _: u64) -> Result<(), Fault> {

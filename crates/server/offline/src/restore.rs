@@ -134,9 +134,7 @@ fn restore_as(
     let raises_revision = !options.is_standby && !input.is_from_etcd();
     let written = member.write_data_dir(&staging, start, |stores| {
         let (hash, warnings) = match &input.format {
-            Format::Sinew(summary) => {
-                (restore.copy(stores, Revision(summary.revision))?, limit_warnings(&summary.limits))
-            }
+            Format::Sinew(saved) => (restore.copy(stores, saved.revision)?, limit_warnings(&saved.limits)),
             Format::Etcd(source) => restore.replay(stores, source)?,
         };
         let revision = raises_revision.then_some(start);

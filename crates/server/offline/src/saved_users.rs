@@ -15,7 +15,7 @@ use crate::progress::Unobserved;
 /// Verifies a snapshot, and returns its users and roles as the request that imports them.
 ///
 /// # Errors
-/// As for [`Input::open`](crate::Input::open).
+/// As for [`summary`](crate::summary).
 pub fn saved_users(file: &Path) -> Result<ImportUsersRequest, Fault> {
     Ok(convert::users_request(match open_if_etcd(file)? {
         Some(source) => from_etcd::users(source.metadata()),

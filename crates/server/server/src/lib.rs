@@ -44,7 +44,6 @@ use member::shared::mailbox::{CompletionBatch, Mailbox};
 use member::shared::node_status::NodeStatus;
 use member::shared::quota::{StorageQuota, quota_bytes};
 use member::shared::readiness::Readiness;
-use member::shared::single_flight::SingleFlight;
 use member::startup::sockets::{self, clone_all, listen, local_addresses};
 use member::startup::{StartError, client_threads};
 use member::state::MemberState;
@@ -194,7 +193,6 @@ impl Server {
             publisher: Publisher::new(hubs.clone(), Some(Arc::clone(&feed))),
             feed,
             maintenance: Arc::clone(&maintenance),
-            key_histories: SingleFlight::default(),
             clients: Arc::default(),
             hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),

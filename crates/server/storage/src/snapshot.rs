@@ -204,6 +204,12 @@ fn bad(detail: String) -> Fault {
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
 
 pub(crate) fn decode(bytes: Bytes) -> Result<(u32, bool, Rows), Fault> {
+    let (sequence, last) = verify(&bytes)?;
+    Ok((sequence, last, rows(&bytes)?))
+}
+
+/// Checks the checksum of a chunk. Returns its number, and whether it is the last.
+pub(crate) fn verify(bytes: &[u8]) -> Result<(u32, bool), Fault> {
     let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
     if bytes.len() < HEADER_BYTES || word(0) != MAGIC {
         return Err(bad("not a snapshot chunk of format 1".to_owned()));
@@ -211,14 +217,23 @@ pub(crate) fn decode(bytes: Bytes) -> Result<(u32, bool, Rows), Fault> {
     if word(4) != crc32c::crc32c(&bytes[8..]) || bytes[12] > FLAG_LAST {
         return Err(bad("a chunk's checksum does not match".to_owned()));
     }
-    let (sequence, last) = (word(8), bytes[12] == FLAG_LAST);
+    Ok((word(8), bytes[12] == FLAG_LAST))
+}
+
+/// The first byte of the first key of a [verified](verify) chunk.
+pub(crate) fn first_kind(bytes: &Bytes) -> Option<u8> {
+    Reader::new(bytes.slice(HEADER_BYTES..)).bytes("row key").ok()?.first().copied()
+}
+
+/// The rows of a [verified](verify) chunk.
+pub(crate) fn rows(bytes: &Bytes) -> Result<Rows, Fault> {
     let mut reader = Reader::new(bytes.slice(HEADER_BYTES..));
     let mut rows = Vec::new();
     while reader.remaining() > 0 {
         let row = reader.bytes("row key").and_then(|key| Ok((key, reader.bytes("row value")?)));
         rows.push(row.map_err(|error| bad(error.to_string()))?);
     }
-    Ok((sequence, last, rows))
+    Ok(rows)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use base::{Fault, limits};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use crate::snapshot::{Chunk, decode};
+use crate::snapshot::{self, Chunk, Rows};
 
 /// The first bytes of a file.
 pub const SNAPSHOT_FILE_MAGIC: &[u8; 8] = b"SINEWSN2";
@@ -71,8 +71,8 @@ pub struct SnapshotFile<R> {
     place: String,
     next: u32,
     complete: bool,
-    /// The digest and length of what was read so far.
-    digest: Sha256,
+    /// The digest and length of what was read so far. [`Self::skim`] computes no digest.
+    digest: Option<Sha256>,
     length: usize,
 }
 
@@ -82,7 +82,7 @@ impl<R: Read> SnapshotFile<R> {
     /// # Errors
     /// [`Fault::Refused`] if it is no snapshot of this format; [`Fault::Io`].
     pub fn open(input: R, place: &str) -> Result<Self, Fault> {
-        let digest = Sha256::new();
+        let digest = Some(Sha256::new());
         let mut file = Self { input, place: place.to_owned(), next: 0, complete: false, digest, length: 0 };
         let mut magic = [0; 8];
         let found = file.fill(&mut magic)?;
@@ -103,6 +103,37 @@ impl<R: Read> SnapshotFile<R> {
         if self.complete {
             return self.end().map(|()| None);
         }
+        let chunk = self.next_chunk()?;
+        self.rows(&chunk).map(Some)
+    }
+
+    /// The rows whose keys begin with `kind`. This is several times faster than reading all rows, but does not verify
+    /// the whole file.
+    ///
+    /// # Errors
+    /// As for [`Self::next_rows`].
+    pub fn skim(mut self, kind: u8) -> Result<Vec<(Bytes, Bytes)>, Fault> {
+        self.digest = None;
+        let mut found = Vec::new();
+        let mut previous = self.next_chunk()?;
+        loop {
+            let next = if self.complete { None } else { Some(self.next_chunk()?) };
+            let next_kind = next.as_ref().and_then(snapshot::first_kind).unwrap_or(u8::MAX);
+            if next_kind >= kind {
+                found.extend(self.rows(&previous)?.into_iter().filter(|(key, _)| key.first() == Some(&kind)));
+            }
+            match next {
+                Some(next) if next_kind <= kind => previous = next,
+                _ => return Ok(found),
+            }
+        }
+    }
+
+    fn rows(&self, chunk: &Bytes) -> Result<Rows, Fault> {
+        snapshot::rows(chunk).map_err(|fault| self.damaged(&fault.to_string()))
+    }
+
+    fn next_chunk(&mut self) -> Result<Bytes, Fault> {
         let mut length = [0; 4];
         if self.fill(&mut length)? < length.len() {
             return Err(self.damaged("the file is truncated"));
@@ -115,20 +146,20 @@ impl<R: Read> SnapshotFile<R> {
         if self.fill(&mut chunk)? < length {
             return Err(self.damaged("the file is truncated"));
         }
-        let (sequence, last, rows) = decode(chunk.into()).map_err(|fault| self.damaged(&fault.to_string()))?;
+        let (sequence, last) = snapshot::verify(&chunk).map_err(|fault| self.damaged(&fault.to_string()))?;
         if sequence != self.next {
             return Err(self.damaged(&format!("found chunk {sequence}, expected chunk {}", self.next)));
         }
         self.next += 1;
         self.complete = last;
-        Ok(Some(rows))
+        Ok(chunk.into())
     }
 
     /// What follows the last chunk.
     fn end(&mut self) -> Result<(), Fault> {
         let mut zeros = vec![0; padding(self.length)];
         let whole = self.fill(&mut zeros)? == zeros.len();
-        let expected = self.digest.clone().finalize();
+        let expected = self.digest.clone().unwrap_or_default().finalize();
         let mut digest = [0; DIGEST_BYTES];
         if !whole || self.fill(&mut digest)? < DIGEST_BYTES {
             return Err(self.damaged("the file is truncated"));
@@ -153,7 +184,9 @@ impl<R: Read> SnapshotFile<R> {
                 Err(error) => return Err(Fault::io("read", &self.place, error.to_string())),
             }
         }
-        self.digest.update(&buffer[..filled]);
+        if let Some(digest) = &mut self.digest {
+            digest.update(&buffer[..filled]);
+        }
         self.length += filled;
         Ok(filled)
     }
@@ -171,9 +204,16 @@ mod tests {
     use crate::snapshot::SnapshotReader;
 
     fn file(values: usize) -> Vec<u8> {
+        file_of(&[('c', values)])
+    }
+
+    /// A file with so many large rows of each kind.
+    fn file_of(kinds: &[(char, usize)]) -> Vec<u8> {
         let engine = MemEngine::new();
-        let row = |number: usize| (Bytes::from(format!("c{number:04}")), Some(Bytes::from(vec![7; 100_000])));
-        engine.write(Batch { rows: (0..values).map(row).collect() }).unwrap();
+        for (kind, values) in kinds {
+            let row = |number: usize| (Bytes::from(format!("{kind}{number:04}")), Some(Bytes::from(vec![7; 100_000])));
+            engine.write(Batch { rows: (0..*values).map(row).collect() }).unwrap();
+        }
         let mut reader = SnapshotReader::new(engine.view());
         let (mut frames, mut out) = (SnapshotFrames::default(), Vec::new());
         while let Some(chunk) = reader.next_chunk().unwrap() {
@@ -213,6 +253,20 @@ mod tests {
             altered[at] ^= 1;
             assert!(read(&altered).is_err(), "altered at {at}");
         }
+    }
+
+    #[test]
+    fn skimming_finds_all_rows_of_a_kind_wherever_the_chunks_end() {
+        let kinds = [('c', 23), ('e', 1), ('h', 0), ('l', 31), ('m', 2)];
+        let whole = file_of(&kinds);
+        let skim = |bytes: &[u8], kind: char| SnapshotFile::open(bytes, "s")?.skim(kind as u8);
+        for (kind, values) in kinds.into_iter().chain([('a', 0), ('z', 0)]) {
+            assert_eq!(skim(&whole, kind).unwrap().len(), values, "{kind}");
+        }
+        let mut altered = whole.clone();
+        altered[whole.len() / 2] ^= 1;
+        assert!(skim(&altered, 'm').is_err());
+        assert!(skim(&whole[..whole.len() / 2], 'm').is_err());
     }
 
     #[test]

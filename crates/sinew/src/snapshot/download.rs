@@ -12,7 +12,7 @@ use connect::client::require_leader;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, begin_step, for_each, private_files};
 use indicatif::ProgressBar;
-use offline::{Input, InputOptions, Summary};
+use offline::{InputOptions, Summary};
 use storage::disk::publish;
 
 use super::task::Observer;
@@ -283,7 +283,7 @@ async fn receive(client: &Client, member: &Member, part: &Path, bar: ProgressBar
         output.sync_all().map_err(DownloadError::Local)?;
         // Verify the file on disk, because that is what will be restored.
         let progress = &Observer::new(bar);
-        let summary = Input::open(&part, &InputOptions::default(), progress).and_then(|input| input.summary(progress));
+        let summary = offline::summary(&part, &InputOptions::default(), progress);
         summary.map_err(|fault| DownloadError::Remote(Failure::Request(fault.to_string())))
     });
     verified.await.expect("reading a snapshot does not panic")

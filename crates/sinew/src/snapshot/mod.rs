@@ -66,7 +66,7 @@ impl SnapshotFiles for LocalSnapshots {
 
     fn revision(&self, file: &Path, progress: &dyn Fn(u64, u64)) -> Result<i64, Failure> {
         let progress = &Uncancellable(progress);
-        let summary = Input::open(file, &InputOptions::default(), progress).and_then(|input| input.summary(progress));
+        let summary = offline::summary(file, &InputOptions::default(), progress);
         summary.map(|summary| summary.revision).map_err(failure)
     }
 
@@ -87,8 +87,8 @@ impl SnapshotFiles for LocalSnapshots {
 
     fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary> {
         Box::pin(task::run(Leaves::Nothing, move |progress| {
-            let input = Input::open(&input.file, &input_options(&input), progress).map_err(failure)?;
-            let Summary { hash, revision, keys, bytes, origin, .. } = input.summary(progress).map_err(failure)?;
+            let summary = offline::summary(&input.file, &input_options(&input), progress);
+            let Summary { hash, revision, keys, bytes, origin, .. } = summary.map_err(failure)?;
             let partitions = origin.map(|origin| origin.layout.map().clone());
             Ok(SnapshotSummary { hash, revision, keys, bytes, partitions })
         }))
@@ -209,7 +209,7 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
     warn(&warnings, streams)
 }
 
-/// A restore reads the snapshot twice, since its partitions are recorded after the keys. A pipe is therefore
+/// A restore skims the snapshot first, since its partitions are recorded after the keys. A pipe is therefore
 /// copied to the disk of the data directory, under a hidden name, which a restore ignores there.
 async fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Failure> {
     if !input.metadata().is_ok_and(|input| input.file_type().is_fifo()) {

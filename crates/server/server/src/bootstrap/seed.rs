@@ -39,7 +39,10 @@ pub(super) async fn store(data_dir: &Path, download: Download, cluster: ClusterI
     info!(bytes = download.offer.bytes, "downloading the snapshot to restore");
     let mut file = File::create(&draft).map_err(|error| io_fault("create", &draft, &error).to_string())?;
     download.receive(cluster, &mut file).await?;
-    let stored = spawn_blocking(move || offline::summary(&draft).and_then(|_| publish(&draft, &target)));
+    let stored = spawn_blocking(move || {
+        offline::summary(&draft, &offline::InputOptions::default(), &offline::Unobserved)?;
+        publish(&draft, &target)
+    });
     stored.await.expect("reading a snapshot does not panic").map_err(|fault| fault.to_string())
 }
 
