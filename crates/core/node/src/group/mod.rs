@@ -36,7 +36,7 @@ use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 use mvcc::Scope;
 
 use crate::protocol::{
-    CommittedCommand, Effect, ForwardResult, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
+    CommittedCommand, Effect, ForwardResult, NO_REPLY, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
 };
 use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
@@ -290,9 +290,11 @@ impl Group {
             }
             ReplyTo::Remote(node, id) => {
                 self.replica.expedite(node, index);
-                // It follows this turn's append on the same connection, and arrives before the index can be applied.
-                let reply = ForwardResult::Accepted { index, origin };
-                effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, reply }));
+                if id != NO_REPLY {
+                    // It follows the append on the same connection, and arrives before the index can be applied.
+                    let reply = ForwardResult::Accepted { index, origin };
+                    effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, reply }));
+                }
             }
         }
         None
