@@ -17,8 +17,8 @@ use crate::http::get;
 
 /// Longer than the 100 ms after which etcd commits its writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(120);
-/// A server that uses at most this much CPU time in a poll interval is idle.
-const IDLE_CPU_US_MAX: f64 = 3_000.0;
+/// A server that uses at most this much CPU time per second is idle.
+const IDLE_CPU_US_MAX: f64 = 25_000.0;
 /// Limits the wait for idle servers.
 const POLLS_MAX: usize = 40;
 const METRICS: [(&str, &str); 7] = [
@@ -100,11 +100,15 @@ pub(super) fn memory_mib(pids: &[u32]) -> f64 {
     pids.iter().filter_map(read).sum::<u64>() as f64 / 1024.0
 }
 
+pub(super) fn is_idle(cpu_us: f64, elapsed: Duration, servers: usize) -> bool {
+    cpu_us <= IDLE_CPU_US_MAX * elapsed.as_secs_f64() * servers as f64
+}
+
 pub(super) fn wait_until_idle(servers: &[u32]) {
     for _ in 0..POLLS_MAX {
         let before_us = cpu_us(servers.iter().copied());
         std::thread::sleep(POLL_INTERVAL);
-        if cpu_us(servers.iter().copied()) - before_us <= IDLE_CPU_US_MAX * servers.len() as f64 {
+        if is_idle(cpu_us(servers.iter().copied()) - before_us, POLL_INTERVAL, servers.len()) {
             break;
         }
     }

@@ -24,12 +24,18 @@ use serde_json::{Value, json};
 
 use super::cases::{Case, Figure, Trial};
 use super::figures::number;
-use super::meter::{Figures, Sample, children_cpu_us, memory_mib, wait_until_idle};
+use super::meter::{Figures, Sample, children_cpu_us, is_idle, memory_mib, wait_until_idle};
 use super::options::Options;
 use super::programs::Driver;
 use super::scenario::{TIMEOUT, wait};
 use crate::cluster::{Cluster, Process, clear, free_ports};
 use crate::deployment::{Deployment, bench_key};
+
+/// Limits the wait for a second without background work.
+const IDLE_ATTEMPTS_MAX: usize = 30;
+/// The length of [`IDLE`].
+const IDLE_SECONDS: f64 = 0.5;
+const IDLE: Case = Case::new(Figure::Idle, "idle", "sleep 0.5");
 
 pub(super) struct Side<'a> {
     options: &'a Options,
@@ -98,10 +104,19 @@ impl<'a> Side<'a> {
         Ok(side)
     }
 
+    /// The result is subtracted from every case, so it must not include a burst of background work.
     pub(super) fn measure_idle_cost(&mut self) -> Result<(), String> {
-        wait_until_idle(&self.servers());
-        self.idle = self.measure(&Case::new(Figure::Idle, "idle", "sleep 1"))?;
-        Ok(())
+        for _ in 0..IDLE_ATTEMPTS_MAX {
+            wait_until_idle(&self.servers());
+            let mut samples = [self.measure(&IDLE)?, self.measure(&IDLE)?];
+            samples.sort_by(|one, other| one["cpu_us"].total_cmp(&other["cpu_us"]));
+            let [lower, higher] = samples;
+            if is_idle(higher["cpu_us"], Duration::from_secs(1), self.servers().len()) {
+                self.idle = lower;
+                return Ok(());
+            }
+        }
+        Err("the servers do not become idle".to_owned())
     }
 
     /// Begins a round with new clients, in which timed loads take `seconds`.
@@ -140,7 +155,9 @@ impl<'a> Side<'a> {
         let operations = number(&report, "/operations")?;
         let mut figures = after.since(&before);
         for (name, value) in &mut figures {
-            *value = (*value - self.idle.get(name).unwrap_or(&0.0) * idle_seconds).max(0.0) / operations;
+            // Most allocations of an idle server are those of the scrape, which happens once.
+            let seconds = if name == "allocations" { idle_seconds.min(IDLE_SECONDS) } else { idle_seconds };
+            *value = (*value - self.idle.get(name).unwrap_or(&0.0) * seconds).max(0.0) / operations;
         }
         let cpu_us = match case.figure {
             Figure::Servers | Figure::Idle => figures["server_cpu_us"],

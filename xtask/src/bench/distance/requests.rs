@@ -25,7 +25,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(2);
 type Timed = Result<Duration, String>;
 type Measurement = fn(&Sample) -> Timed;
 
-const ROWS: [(&str, Measurement); 12] = [
+const ROWS: [(&str, Measurement); 13] = [
     ("put", |sample| timed(|| sample.put(&Value::Null))),
     ("transaction with two keys", Sample::transact),
     ("get", |sample| timed(|| sample.call("kv/range", &sample.own_key()))),
@@ -36,6 +36,7 @@ const ROWS: [(&str, Measurement); 12] = [
     ("renewal of a lease", Sample::renew),
     ("revocation of a lease with one key", Sample::revoke),
     ("new watch", |sample| timed(|| sample.watch(&sample.own_key()))),
+    ("1,000 new watches on one stream", Sample::watch_many),
     ("from sending a put to its event: one key", |sample| sample.event(&sample.own_key())),
     ("the same, watching all ranges", |sample| sample.event(&all_keys())),
 ];
@@ -91,6 +92,8 @@ struct Sample {
     key: String,
     /// In another range, if there are several.
     other_key: String,
+    /// The number of keys in all ranges.
+    keys: u64,
 }
 
 impl Sample {
@@ -104,6 +107,7 @@ impl Sample {
             next_port: port(number + 1),
             key: key(position as u64),
             other_key: key(position as u64 + keys / 2),
+            keys,
         }
     }
 
@@ -173,6 +177,21 @@ impl Sample {
         let mut responses = Connection::new(self.port, TIMEOUT).stream("/v3/watch", &request)?;
         wait_for(&mut responses, |response| response["created"] == true)?;
         Ok(responses)
+    }
+
+    /// Watches keys of all ranges.
+    fn watch_many(&self) -> Timed {
+        const WATCHES: u64 = 1000;
+        let create = |id: u64| {
+            let key = BASE64.encode(format!("{}-watched", bench_key(id * self.keys / WATCHES)));
+            json!({ "create_request": { "key": key, "watch_id": id } }).to_string()
+        };
+        let requests: Vec<_> = (1..=WATCHES).map(create).collect();
+        let last = json!(WATCHES.to_string());
+        timed(|| {
+            let mut responses = Connection::new(self.port, TIMEOUT).stream("/v3/watch", &requests.join("\n"))?;
+            wait_for(&mut responses, |response| response["watch_id"] == last)
+        })
     }
 
     fn event(&self, keys: &Value) -> Timed {
