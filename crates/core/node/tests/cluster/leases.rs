@@ -77,7 +77,8 @@ fn a_lease_that_nobody_renews_ends_with_its_keys_on_every_node() {
 
 #[test]
 fn the_renewals_of_one_round_get_their_responses_in_one_message() {
-    let mut cluster = Cluster::new(3);
+    // With three voters, the follower's request confirms the leader, and no round is needed.
+    let mut cluster = Cluster::new(5);
     let follower = cluster.follower();
     cluster.grant(follower, LEASE, 5);
     cluster.sent.clear();
