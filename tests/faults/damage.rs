@@ -5,11 +5,12 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::etcdserverpb::PutRequest;
 use base::Prng;
 use test_machine::BadDisk;
 use tonic::Code;
 
-use crate::support::client::{prefix_request, put};
+use crate::support::client::{prefix_request, put, put_request};
 use crate::support::cluster::{Cluster, peer_url};
 use crate::support::damage::{flip, invert, last_written, written};
 use crate::support::http;
@@ -169,9 +170,10 @@ mod slow {
 
             flush(&cluster, 2).await;
             damage(&cluster, 2, "large", |size| size / 2);
-            // Each replica reads the old values to keep them as history.
+            // Each replica reads the old values to write them again.
             for number in 0..KEYS {
-                let attempt = || async { cluster.client(1).put(&format!("cold/{number}/key"), "v").await };
+                let request = PutRequest { ignore_value: true, ..put_request(&format!("cold/{number}/key"), "") };
+                let attempt = || async { cluster.client(1).put_request(request.clone()).await };
                 eventually("a put", || async { attempt().await.map_err(|status| status.to_string()) }).await;
             }
             repaired(&cluster, 2, 1).await;
