@@ -103,10 +103,12 @@ pub(crate) struct WatchStream {
     read: Option<PendingPage>,
     /// The memory of the last page, until its response takes it.
     page_permit: Option<PagePermit>,
-    /// Requests that have been read ahead.
+    /// Requests that have been read ahead, and their size.
     ahead: VecDeque<pb::WatchRequest>,
-    /// The current revision, as fetched after all of them had arrived.
+    ahead_bytes: usize,
+    /// The current revision, and how many of those requests had arrived before it was requested.
     present: Option<Result<Revision, Error>>,
+    covered: usize,
     awaited: Option<BoxFuture<'static, Awaited>>,
     /// The generation of users and roles that the watches were last authorized against.
     authorized_at: u64,
@@ -134,7 +136,7 @@ impl WatchStream {
         create: pb::WatchCreateRequest,
     ) -> Result<Self, Error> {
         let mut stream = Self::new(service, context, connection, None)?;
-        stream.ahead.push_back(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        stream.put_first(create);
         Ok(stream)
     }
 
@@ -157,6 +159,8 @@ impl WatchStream {
             read: None,
             page_permit: None,
             ahead: VecDeque::new(),
+            ahead_bytes: 0,
+            covered: 0,
             present: None,
             awaited: None,
             authorized_at,
@@ -168,19 +172,44 @@ impl WatchStream {
 
     /// Handles one request, if one has arrived and the earlier ones have their responses. Returns whether it did.
     fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
-        let may_have_input = !self.ahead.is_empty() || self.may_receive(task);
-        if self.awaited.is_some() || !may_have_input || !self.hub.has_capacity(self.stream) {
+        if self.awaited.is_some() {
+            self.read_ahead(task)?;
             return Ok(false);
         }
-        let request = match self.ahead.pop_front() {
-            Some(request) => request,
-            None => {
-                self.present = None;
-                let Some(request) = self.receive()? else { return Ok(false) };
-                request
-            }
+        let may_have_input = !self.ahead.is_empty() || self.may_receive(task);
+        if !may_have_input || !self.hub.has_capacity(self.stream) {
+            return Ok(false);
+        }
+        match self.covered.checked_sub(1) {
+            Some(covered) => self.covered = covered,
+            None => self.present = None,
+        }
+        let request = if let Some(request) = self.ahead.pop_front() {
+            self.ahead_bytes -= request.encoded_len();
+            request
+        } else {
+            let Some(request) = self.receive()? else { return Ok(false) };
+            request
         };
         self.handle(request, task).map(|()| true)
+    }
+
+    fn put_first(&mut self, create: pb::WatchCreateRequest) {
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.ahead_bytes += request.encoded_len();
+        self.ahead.push_front(request);
+    }
+
+    fn read_ahead(&mut self, task: &Context<'_>) -> Result<(), Error> {
+        while self.ahead.len() < AHEAD_REQUESTS_MAX
+            && self.ahead_bytes < AHEAD_BYTES_MAX
+            && self.may_receive(task)
+            && let Some(request) = self.receive()?
+        {
+            self.ahead_bytes += request.encoded_len();
+            self.ahead.push_back(request);
+        }
+        Ok(())
     }
 
     fn may_receive(&mut self, task: &Context<'_>) -> bool {
@@ -200,16 +229,9 @@ impl WatchStream {
 
     /// Fetches the current revision for a watch, and for all that have arrived behind it.
     fn fetch_present(&mut self, create: pb::WatchCreateRequest, task: &Context<'_>) -> Result<(), Error> {
-        self.ahead.push_front(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let mut bytes = 0;
-        while self.ahead.len() < AHEAD_REQUESTS_MAX
-            && bytes < AHEAD_BYTES_MAX
-            && self.may_receive(task)
-            && let Some(request) = self.receive()?
-        {
-            bytes += request.encoded_len();
-            self.ahead.push_back(request);
-        }
+        self.put_first(create);
+        self.read_ahead(task)?;
+        self.covered = self.ahead.len();
         let hub = Arc::clone(&self.hub);
         self.awaited = Some(Box::pin(async move { Awaited::Present(hub.present().await) }));
         Ok(())
